@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use aryavarth::KvStore;
+use aryavarth_testkit::eventually_some;
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding,
 };
 
-use super::harness::{Place, await_stable, eventually, found, replicated, write};
+use super::harness::{Place, await_stable, found, replicated, write};
 use crate::Start;
 use crate::peers::messages::AdminRequest;
 use crate::status::Condition;
@@ -43,7 +44,7 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     for (key, value) in [("old-7", "7"), ("alone", "1"), ("three", "3")] {
         replicated(&all, key, value);
     }
-    eventually("all is well", || {
+    eventually_some("all is well", || {
         let status = fourth.running().node.status().unwrap();
         ((status.nodes.len(), status.summary.state) == (5, Condition::Ok)).then_some(())
     });
@@ -51,13 +52,13 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     // A drained node stays in the cluster without replicas.
     let drained = second.id();
     fifth.running().node.request(AdminRequest::Drain(drained.0)).unwrap();
-    eventually("a drained node is empty", || {
+    eventually_some("a drained node is empty", || {
         let topology = first.running().topology();
         let empty = topology.groups_of(drained).next().is_none();
         (empty && second.running().shards.groups().next().is_none()).then_some(())
     });
     let keys = || second.running().store.len();
-    eventually("it holds no keys", || (keys() == 0).then_some(()));
+    eventually_some("it holds no keys", || (keys() == 0).then_some(()));
     assert_eq!(
         first.running().topology().node(drained).unwrap().state,
         NodeState::Draining,
@@ -72,10 +73,10 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     second.start(Start::Resume).unwrap();
     // A removed node is notified, and stops.
     third.running().node.request(AdminRequest::Remove(drained.0)).unwrap();
-    eventually("it is removed", || {
+    eventually_some("it is removed", || {
         first.running().topology().node(drained).is_none().then_some(())
     });
-    let why = eventually("it is notified", || second.running().ended());
+    let why = eventually_some("it is notified", || second.running().ended());
     assert!(why.contains("removed"), "{why}");
     let rest = [&first, &third, &fourth, &fifth];
     await_stable(&rest, 3, 3);
@@ -99,12 +100,14 @@ fn a_lost_node_is_replaced() {
     // It stops gracefully, and does not return in time.
     dead.stop();
     let rest: Vec<&Place> = places.iter().collect();
-    eventually("it is removed", || rest[0].running().topology().node(id).is_none().then_some(()));
+    eventually_some("it is removed", || {
+        rest[0].running().topology().node(id).is_none().then_some(())
+    });
     await_stable(&rest, 3, 3);
     replicated(&rest, "k", "v");
     // It returns too late.
     dead.start(Start::Resume).unwrap();
-    let why = eventually("it is notified", || dead.running().ended());
+    let why = eventually_some("it is notified", || dead.running().ended());
     assert!(why.contains("join again"), "{why}");
 }
 
@@ -125,10 +128,12 @@ fn a_removed_node_without_a_replacement_may_return() {
     away.kill();
     let rest: Vec<&Place> = places.iter().collect();
     let state = |place: &Place| place.running().topology().node(id).map(|node| node.state);
-    eventually("it is marked as gone", || (state(rest[0]) == Some(NodeState::Gone)).then_some(()));
+    eventually_some("it is marked as gone", || {
+        (state(rest[0]) == Some(NodeState::Gone)).then_some(())
+    });
     write(&rest, "k", "v");
     away.start(Start::Resume).unwrap();
-    eventually("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
+    eventually_some("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
     let all = [rest[0], rest[1], &away];
     await_stable(&all, 3, 3);
     replicated(&all, "k", "v");
@@ -164,7 +169,7 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     assert_eq!(state(kept), NodeState::Active);
     // FORCE drains it all the same.
     all[1].running().node.request(AdminRequest::DrainForced(kept)).unwrap();
-    eventually("both are empty", || {
+    eventually_some("both are empty", || {
         let topology = all[0].running().topology();
         let empty = |node| topology.groups_of(NodeId(node)).next().is_none();
         (empty(one) && empty(other)).then_some(())
@@ -181,14 +186,14 @@ fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
         let waiting = place.start(Start::Resume).unwrap();
         assert!(waiting.node.member().is_none());
         waiting.node.meet(member.clone()).unwrap();
-        eventually("it is met", || waiting.node.member().map(|_| ()));
+        eventually_some("it is met", || waiting.node.member().map(|_| ()));
     }
     let all: Vec<&Place> = places.iter().collect();
     await_stable(&all, 3, 3);
     let to = all[2].id();
     all[1].running().node.request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
     let shards = all[0].running().topology().shards();
-    eventually("it leads all", || {
+    eventually_some("it leads all", || {
         shards.shards().all(|shard| all[2].running().leads(shard)).then_some(())
     });
     all[0].running().node.request(AdminRequest::Rebalance).unwrap();
@@ -217,10 +222,10 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
     let are_two = |places: &[&Place]| {
         places.iter().all(|place| shards(place) == [1, 5].map(ShardId)).then_some(())
     };
-    eventually("there are two shards", || are_two(&three));
+    eventually_some("there are two shards", || are_two(&three));
     await_stable(&three, 3, 3);
     keys().for_each(|key| replicated(&three, &key, "old"));
-    eventually(
+    eventually_some(
         "each node says that it has the clients' keys, and not how many are its own",
         || {
             let status = first.running().node.status().ok()?;

@@ -8,7 +8,7 @@ use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::Messages;
 use aryavarth_replication::{Basis, Secret, Timing};
 use aryavarth_settings::OnCorruption;
-use aryavarth_testkit::{free_port, poll};
+use aryavarth_testkit::{eventually_some, free_port};
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
 };
@@ -23,8 +23,6 @@ use crate::{
     Views, runtime,
 };
 
-/// How long anything may take before a test fails.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const SHARDS: u16 = 3;
 
 /// A server without clients.
@@ -177,7 +175,7 @@ impl Place {
         let member = member.peer.to_string();
         self.start(Start::Join { member }).unwrap();
         let running = self.running();
-        eventually("it is admitted", || running.node.member().map(|_| ()));
+        eventually_some("it is admitted", || running.node.member().map(|_| ()));
         running
     }
 
@@ -235,14 +233,9 @@ impl Running {
     }
 }
 
-/// Waits until `found` returns a value.
-pub fn eventually<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
-    poll(TIMEOUT, found).unwrap_or_else(|| panic!("timeout: {what}"))
-}
-
 /// Writes a key through the leader of its shard.
 pub fn write(places: &[&Place], key: &str, value: &str) {
-    eventually("a write goes through", || {
+    eventually_some("a write goes through", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let leader = places.iter().find(|place| place.running().leads(shard))?.running();
         let group = leader.shards.of(shard).group()?;
@@ -256,7 +249,7 @@ pub fn write(places: &[&Place], key: &str, value: &str) {
 /// Waits until the cluster is stable: no replica moves, each group has a leader and this number of
 /// voters, and leaderships are balanced.
 pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
-    eventually("the cluster comes to rest", || {
+    eventually_some("the cluster comes to rest", || {
         let topology = places[0].running().topology();
         let agreed =
             places.iter().all(|place| place.running().topology().epoch() == topology.epoch());
@@ -288,7 +281,7 @@ pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
 
 /// Waits until all replicas of its shard have a key.
 pub fn replicated(places: &[&Place], key: &str, value: &str) {
-    eventually("a key is on all replicas", || {
+    eventually_some("a key is on all replicas", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let mut holders = places
             .iter()

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use aryavarth::{EntryIndex, KvStore, SEGMENTS, UnixMillis, WriteBatch};
 use aryavarth_replication::Basis;
+use aryavarth_testkit::eventually_some;
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
 
-use super::harness::{Place, Running, await_stable, eventually, found, free, replicated, write};
+use super::harness::{Place, Running, await_stable, found, free, replicated, write};
 use crate::Start;
 use crate::heartbeat::receiver;
 use crate::meta_group::stored_topology;
@@ -84,7 +85,7 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
     let running = places[2].start_on(store, Start::Resume).unwrap();
     assert_eq!(running.topology().nodes().len(), topology.nodes().len());
     running.member().corruption.repairs.look();
-    eventually("it is replaced", || places[2].running().ended());
+    eventually_some("it is replaced", || places[2].running().ended());
 }
 
 #[test]
@@ -92,13 +93,13 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
 fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     let mut places = three();
     let leader = |places: &[Place]| places.iter().position(|it| it.running().leads(META_GROUP));
-    let first = eventually("the meta group is led", || leader(&places));
+    let first = eventually_some("the meta group is led", || leader(&places));
     let running = places[first].running();
     let group = running.shards.of(META_GROUP).group().unwrap();
     let mut batch = WriteBatch::new();
     batch.set(TOPOLOGY, "a value of a client");
     running.node.handle().block_on(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
-    eventually("all nodes have the value", || {
+    eventually_some("all nodes have the value", || {
         let read = |place: &Place| place.running().store.get(TOPOLOGY).unwrap();
         let is_there = |place| read(place).as_deref() == Some(&b"a value of a client"[..]);
         all(&places).into_iter().all(is_there).then_some(())
@@ -112,11 +113,11 @@ fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     await_stable(&all(&places), 3, 3);
     write(&all(&places), "k", "1");
     let change = Change::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
-    eventually("the topology is changed", || {
+    eventually_some("the topology is changed", || {
         let leads = places[leader(&places)?].running();
         leads.node.handle().block_on(leads.member().meta.log(&change)).ok()
     });
-    eventually("all nodes have a valid topology", || {
+    eventually_some("all nodes have a valid topology", || {
         let read = |place: &Place| stored_topology(&place.running().store).ok().flatten();
         all(&places).into_iter().all(|place| read(place).is_some()).then_some(())
     });
@@ -128,7 +129,7 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     let mut places = three();
     let shard = group_of(places[0].running().shards.slots(), b"k");
     let leader = |places: &[Place]| places.iter().position(|place| place.running().leads(shard));
-    let first = eventually("the shard is led", || leader(&places));
+    let first = eventually_some("the shard is led", || leader(&places));
     let running = places[first].running();
     let mut batch = WriteBatch::new();
     batch.set(clock_key(shard), running.store.now().0.to_le_bytes()).set("k", "v");
@@ -140,15 +141,15 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     places[corrupt].stop();
     let store = rot(&places[corrupt], &clock_key(shard));
     places[corrupt].start_on(store, Start::Resume).unwrap();
-    eventually("leadership is transferred to the corrupt node", || {
+    eventually_some("leadership is transferred to the corrupt node", || {
         let leads = places[leader(&places)?].running();
         let to = places[corrupt].id();
         let handed = leads.node.handle().block_on(leads.member().transfers.transfer(shard, to));
         handed.ok()
     });
-    let serves = eventually("another node leads", || leader(&places));
+    let serves = eventually_some("another node leads", || leader(&places));
     assert_ne!(serves, corrupt);
-    eventually("it is replaced", || places[corrupt].running().ended());
+    eventually_some("it is replaced", || places[corrupt].running().ended());
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
 fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
     let mut places = three();
     let shard = group_of(places[0].running().shards.slots(), b"k");
-    let leader = eventually("the shard is led", || {
+    let leader = eventually_some("the shard is led", || {
         (0..3).find(|place| places[*place].running().leads(shard))
     });
     let running = places[leader].running();
@@ -170,7 +171,7 @@ fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
     others.iter().for_each(|place| places[*place].kill());
     let local = places[leader].running().shards.of(shard);
     let term = group.leadership().borrow().term;
-    eventually("it would have to take over", || (!local.is_ready()).then_some(()));
+    eventually_some("it would have to take over", || (!local.is_ready()).then_some(()));
     assert_eq!(group.leadership().borrow().term, term, "it is another term");
     for place in others {
         places[place].start(Start::Resume).unwrap();
@@ -193,7 +194,7 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
     receive(8, 1, 200);
     assert_eq!(member.rollback.progress_of(node).synced, 200);
     let mut number = 0;
-    let synced_before = eventually("the third process is accepted", || {
+    let synced_before = eventually_some("the third process is accepted", || {
         number += 1;
         Some(receive(9, number, 150).synced_before).filter(|synced| *synced > 0)
     });
@@ -211,7 +212,7 @@ fn a_node_restarts_at_another_address() {
     write(&[&places[0], &places[2]], "meanwhile", "1");
     places[1].start(Start::Resume).unwrap();
     let peer = places[1].peer.to_string();
-    eventually("the topology says so", || {
+    eventually_some("the topology says so", || {
         let topology = places[0].running().topology();
         (topology.node(id)?.peer.to_string() == peer).then_some(())
     });
@@ -251,7 +252,7 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
     }
     let led =
         |shard: &ShardId| places[0].running().leads(*shard) || places[2].running().leads(*shard);
-    eventually("others lead", || groups.iter().all(led).then_some(()));
+    eventually_some("others lead", || groups.iter().all(led).then_some(()));
     assert!(groups.iter().all(|shard| !place.running().leads(*shard)), "nothing was given back");
     assert!(groups.iter().all(|shard| !place.running().shards.of(*shard).is_closed()));
     places[1].stop();
@@ -267,7 +268,7 @@ fn an_outdated_order_is_refused() {
     let places = three();
     let shard = ShardId(1);
     let leader =
-        eventually("it is led", || places.iter().find(|place| place.running().leads(shard)));
+        eventually_some("it is led", || places.iter().find(|place| place.running().leads(shard)));
     let member = Arc::clone(leader.running().member());
     let led = member.led(shard).unwrap();
     let (meta_term, _) = *member.known().leaders.get(&META_GROUP).unwrap();
@@ -309,7 +310,7 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     let shard = group_of(places[0].running().shards.slots(), b"{same}");
     for place in two {
         let member = Arc::clone(place.running().member());
-        eventually("the log is purged", || {
+        eventually_some("the log is purged", || {
             let mut purger = LogPurger::new(&member.lifetime, &member.context, &member.node);
             place.running().node.handle().block_on(purger.purge_once());
             let purged = member.node.group(shard).ok()?.status().purged?;

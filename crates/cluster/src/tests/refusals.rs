@@ -4,14 +4,15 @@
 use std::fs;
 
 use aryavarth::KvStore;
+use aryavarth_testkit::eventually_some;
 
-use super::harness::{Place, eventually, found};
+use super::harness::{Place, found};
 use crate::membership::identity_file::{FILE, IdentityFile};
 use crate::{NodeError, Start};
 
 fn refused(place: &mut Place, start: Start) -> String {
     match place.start(start) {
-        Ok(running) => eventually("it is refused", || running.ended()),
+        Ok(running) => eventually_some("it is refused", || running.ended()),
         Err(error) => error.to_string(),
     }
 }
@@ -124,7 +125,7 @@ fn a_copied_directory_is_refused() {
     let ended = || [&second, &twin].map(|place| place.running().ended()).into_iter().flatten();
     let why = match started {
         Ok(()) => {
-            let why = eventually("one of them is refused", || ended().next());
+            let why = eventually_some("one of them is refused", || ended().next());
             assert_eq!(ended().count(), 1, "both are refused");
             why
         }
