@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!  appendonlydir/appendonly.aof.manifest
-//!    file appendonly.aof.2.base.rdb seq 2 type b      a snapshot, or commands
+//!    file appendonly.aof.2.base.rdb seq 2 type b      an RDB file, or commands
 //!    file appendonly.aof.5.incr.aof seq 5 type i      later commands: *3 $3 SET $1 k $1 v …
 //!    file appendonly.aof.4.incr.aof seq 4 type h      replaced by the base: ignored
 //! ```
 //!
-//! Releases before 7.0 have one file, which may begin with a snapshot.
+//! Releases before 7.0 have one file, which may begin with an RDB file.
 
 use std::io::{self, BufRead, Read};
 

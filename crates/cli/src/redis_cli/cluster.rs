@@ -85,8 +85,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
         // Other words are options and their values, such as `--cluster-replicas 1`.
         let addresses = words.iter().filter(|word| word.contains(':')).map(|word| {
             let address = Address::parse(word);
-            let address =
-                address.map_err(|_| failure(format!("[ERR] {word} is not HOST:PORT")))?;
+            let address = address.map_err(|_| failure(format!("[ERR] {word} is not HOST:PORT")))?;
             Ok(Endpoint { address, ..options.endpoint.clone() })
         });
         let endpoints = addresses.collect::<Result<Vec<Endpoint>>>()?;

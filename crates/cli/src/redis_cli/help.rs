@@ -47,7 +47,7 @@ Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
   --latency          Measure the time of PING.
   --latency-history  The same, in ranges of 15 seconds (or -i).
   --replica          Print the commands that the server sends to replicas.
-  --rdb <file>       Save a snapshot of the server; - is standard output.
+  --rdb <file>       Save the data as an RDB file; - is standard output.
   --functions-rdb <file> Save only the functions.
   --pipe             Send standard input to the server as it is.
   --pipe-timeout <n> Fail if no reply arrives for <n> seconds after all data was

@@ -23,7 +23,7 @@ pub fn save(options: &Options, path: &Path, is_functions_only: bool) -> Result<(
     announce(&mut link, "capa", "eof")?;
     announce(&mut link, "rdb-only", "1")?;
     if is_functions_only && !announce(&mut link, "rdb-filter-only", "functions")? {
-        return Err(failure("The server does not support snapshots of functions only"));
+        return Err(failure("The server cannot send an RDB file with functions only"));
     }
     let name = path.display();
     let end = begin(&mut link)?;
@@ -89,8 +89,8 @@ fn begin(link: &mut Link) -> Result<RdbLength> {
 
 /// Copies the RDB file and returns its length.
 fn copy(link: &mut Link, end: RdbLength, target: &mut impl Write) -> Result<u64> {
-    let wrong = |error: io::Error| failure(format!("Error transferring the snapshot: {error}"));
-    let short = || failure("Error: Server closed the connection within the snapshot");
+    let wrong = |error: io::Error| failure(format!("Error transferring the RDB file: {error}"));
+    let short = || failure("Error: Server closed the connection within the RDB file");
     let mark = match end {
         RdbLength::Bytes(length) => {
             let copied = io::copy(&mut link.connection().take(length), target).map_err(wrong)?;

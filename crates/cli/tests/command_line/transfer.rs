@@ -60,7 +60,7 @@ fn collections_are_named_and_not_shown() {
 #[test]
 fn an_rdb_file_is_loaded() {
     let place = Place::new();
-    let dump = include_bytes!("../../../values/tests/snapshots/all-types.rdb");
+    let dump = include_bytes!("../../../values/tests/rdb_files/all-types.rdb");
     // The name does not matter.
     place.write("backup.jsonl", dump);
     let output = place.run(&["import", "backup.jsonl"]).success();
@@ -118,7 +118,7 @@ fn an_rdb_file_is_loaded() {
 #[test]
 fn parts_of_an_rdb_file() {
     let place = Place::new();
-    let dump = include_bytes!("../../../values/tests/snapshots/uncompressed.rdb");
+    let dump = include_bytes!("../../../values/tests/rdb_files/uncompressed.rdb");
     place.write("dump.rdb", dump);
     place.run(&["import", "dump.rdb", "--db", "3"]).success().stdout("imported 2 records\n");
     assert_eq!(place.text(&["get", "third"]), "3\n");
@@ -133,7 +133,7 @@ fn parts_of_an_rdb_file() {
     let output = place.run(&["import", "cut.rdb"]).code(9).stdout("");
     let offset = format!("cut.rdb: truncated at offset {}", dump.len() - 20);
     output.stderr(contains("after 14 records: ").and(contains(offset)));
-    let mut corrupt = include_bytes!("../../../values/tests/snapshots/all-types.rdb").to_vec();
+    let mut corrupt = include_bytes!("../../../values/tests/rdb_files/all-types.rdb").to_vec();
     *corrupt.last_mut().unwrap() ^= 1;
     place.write("corrupt.rdb", corrupt);
     let output = place.run(&["import", "corrupt.rdb"]).code(9);

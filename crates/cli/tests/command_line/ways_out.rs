@@ -18,7 +18,7 @@ const WAYS: &[(&str, Way)] = &[
     ("SAVE", |from, to| save(from, to, "auto", b"REDIS0012")),
     ("SAVE for Valkey", |from, to| save(from, to, "valkey-9", b"VALKEY080")),
     ("append-only files at shutdown", append_only_files),
-    ("redis-cli --rdb", snapshot_of_client),
+    ("redis-cli --rdb", rdb_file_of_client),
     ("snapshot of a replica", |from, to| follow(from, to, |_| ())),
     ("stream of a replica", |from, to| follow(from, to, Node::refill)),
     ("DUMP and RESTORE", dump_and_restore),
@@ -234,7 +234,7 @@ fn append_only_files(mut from: Node, to: &Place) {
     fs::rename(from.stop().path("store/appendonlydir"), to.path("store/appendonlydir")).unwrap();
 }
 
-fn snapshot_of_client(from: Node, to: &Place) {
+fn rdb_file_of_client(from: Node, to: &Place) {
     fs::create_dir(to.store()).unwrap();
     let mut client = assert_cmd::Command::new(env!("CARGO_BIN_EXE_redis-cli"));
     client.args(["-p", &from.port.to_string(), "--rdb"]).arg(to.path("store/dump.rdb"));

@@ -148,7 +148,7 @@ impl<'d> Applier<'d> {
     }
 }
 
-/// The command that adds a part of a snapshot, or why there is none.
+/// The command that adds a part of an RDB file, or why there is none.
 ///
 /// # Errors
 /// What is wrong with the value.

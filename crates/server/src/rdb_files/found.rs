@@ -91,7 +91,7 @@ impl Mark {
 /// Finds the data to load: at the first start, or if an earlier load was interrupted. Then the store is removed,
 /// and the mark is set.
 ///
-/// If there are a snapshot and an append-only file, `appendonly` chooses between them, as in Redis.
+/// If there are an RDB file and an append-only file, `appendonly` chooses between them, as in Redis.
 ///
 /// # Errors
 /// [`LoadError`].
@@ -111,21 +111,21 @@ pub(crate) fn find(
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
-    let snapshot = directory.join(config.dbfilename.as_str());
+    let rdb_file = directory.join(config.dbfilename.as_str());
     let append_only = append_only(config, directory)?;
     // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
     let is_on = config.given_appendonly().map_or(sources.redis.is_none(), |it| it == Switch::Yes);
-    let files = match (snapshot.is_file(), append_only.is_empty()) {
+    let files = match (rdb_file.is_file(), append_only.is_empty()) {
         (false, true) => Vec::new(),
-        (true, true) => vec![snapshot],
+        (true, true) => vec![rdb_file],
         // A Redis without `appendonly` has continued after a shutdown of this server.
-        (true, false) if !is_own(&snapshot) && append_only.iter().all(|file| is_own(file)) => {
-            vec![snapshot]
+        (true, false) if !is_own(&rdb_file) && append_only.iter().all(|file| is_own(file)) => {
+            vec![rdb_file]
         }
         (true, false) if !is_on => {
             let ignored = append_only[0].display();
-            tracing::warn!(loaded = %snapshot.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
-            vec![snapshot]
+            tracing::warn!(loaded = %rdb_file.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
+            vec![rdb_file]
         }
         (_, false) => append_only,
     };

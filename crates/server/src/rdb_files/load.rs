@@ -1,4 +1,4 @@
-//! Loads the files of a Redis, by commands: `RESTORE` for the keys of a snapshot, and those of an append-only file
+//! Loads the files of a Redis, by commands: `RESTORE` for the keys of an RDB file, and those of an append-only file
 //! as they are.
 
 #![allow(
@@ -33,7 +33,7 @@ const REPORT_INTERVAL: u64 = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
-    Snapshot { path: PathBuf, error: RdbError },
+    Rdb { path: PathBuf, error: RdbError },
     #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
              file and truncate it at that offset", path.display())]
     Commands { path: PathBuf, error: CommandsError },
@@ -111,9 +111,9 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
     LoadError::Io { path: path.to_owned(), source }
 }
 
-/// Adds to the reason for a refusal how much else of the snapshot would be lost.
-fn with_others(reason: String, mut snapshot: RdbReader<impl BufRead>) -> String {
-    let items = std::iter::from_fn(|| snapshot.read().ok().flatten());
+/// Adds to the reason for a refusal how much else of the RDB file would be lost.
+fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
+    let items = std::iter::from_fn(|| reader.read().ok().flatten());
     match items.map(command_for).filter(Result::is_err).count() {
         0 => reason,
         others => format!("{reason}; further keys or data that cannot be kept: {others}"),
@@ -143,7 +143,7 @@ impl Loader<'_> {
         let length = file.metadata().map_err(failed)?.len();
         let mut file = BufReader::with_capacity(1 << 20, file);
         if is_rdb_file(file.fill_buf().map_err(failed)?) {
-            let (rest, offset) = self.snapshot(file)?;
+            let (rest, offset) = self.rdb_file(file)?;
             self.commands(rest, offset, is_last)?;
         } else {
             self.commands(file, 0, is_last)?;
@@ -153,21 +153,21 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Loads a snapshot. Returns what follows it in the file.
-    fn snapshot<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
+    /// Loads an RDB file. Returns what follows it in the file.
+    fn rdb_file<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
-        let failed = |error| LoadError::Snapshot { path: path.clone(), error };
-        let mut snapshot = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+        let failed = |error| LoadError::Rdb { path: path.clone(), error };
+        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
             .within(memory_for_input());
         loop {
-            let offset = snapshot.offset();
-            match snapshot.read() {
+            let offset = reader.offset();
+            match reader.read() {
                 Ok(None) => break,
                 Ok(Some(item)) => match command_for(item) {
                     Ok(command) => self.applier.add(&command, offset),
                     Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
-                    Err(detail) => return Err(self.refused(offset, with_others(detail, snapshot))),
+                    Err(detail) => return Err(self.refused(offset, with_others(detail, reader))),
                 },
                 Err(error @ RdbError::Checksum { .. }) => {
                     self.skip(failed(error))?;
@@ -178,9 +178,9 @@ impl Loader<'_> {
             self.send_if_full(offset)?;
         }
         // The next file begins with database 0.
-        let offset = snapshot.offset();
+        let offset = reader.offset();
         self.select_first(offset)?;
-        Ok((snapshot.into_rest(), offset))
+        Ok((reader.into_rest(), offset))
     }
 
     fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {

@@ -26,7 +26,7 @@ use super::own_files::{self, Header, Lineage};
 use crate::os::files::create_private;
 use crate::server::Server;
 
-/// What a snapshot has.
+/// What an RDB file has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     Everything,
@@ -41,7 +41,7 @@ pub(crate) enum AtShutdown {
     Continue,
 }
 
-/// Why there is no new snapshot. The old file is unchanged.
+/// Why there is no new RDB file. The old file is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", path.display())]
 struct SaveError {
@@ -140,7 +140,7 @@ pub(super) fn format(
                 };
                 tracing::info!(
                     fields,
-                    "hash fields have deadlines, so the snapshot needs {reader} or later: see `rdb-format`"
+                    "hash fields have deadlines, so the RDB file needs {reader} or later: see `rdb-format`"
                 );
                 format
             }

@@ -1,10 +1,10 @@
-//! Sends a snapshot to a client, as `redis-cli --rdb` asks for it.
+//! Sends an RDB file to a client, as `redis-cli --rdb` asks for it.
 //!
 //! ```text
-//!  a thread: keys ─▶ snapshot ─▶ pieces ─▶ channel ─▶ the client's worker: output, as the client reads it
+//!  a thread: keys ─▶ RDB ─▶ pieces ─▶ channel ─▶ the client's worker: output, as the client reads it
 //! ```
 //!
-//! The channel has room for a few pieces. So a slow client delays only the thread, and the snapshot needs no file.
+//! The channel has room for a few pieces. So a slow client delays only the thread, and nothing is written to disk.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const AHEAD: usize = 4;
 /// Maximum number of transfers at the same time.
 const MAX_TRANSFERS: usize = 8;
 
-/// Begins to send a snapshot between two texts. If that fails later, the second is missing.
+/// Begins to send an RDB file between two texts. If that fails later, the second is missing.
 ///
 /// # Errors
 /// If there are too many transfers or threads.
@@ -38,25 +38,25 @@ pub(crate) fn send(
     // Each transfer has a clone.
     let guard = Arc::clone(&server.primary.transfers);
     if Arc::strong_count(&guard) > MAX_TRANSFERS + 1 {
-        return Err(io::Error::other("too many clients receive a snapshot: try again later"));
+        return Err(io::Error::other("too many clients receive an RDB file: try again later"));
     }
     start_transfer(server, client, move |server, client, mut to| {
         let _guard = guard;
         let id = client.id.0;
         to.next = before.into_bytes();
-        let sent = write_snapshot(server, &mut to, content).and_then(|keys| {
+        let sent = write_rdb(server, &mut to, content).and_then(|keys| {
             to.write_all(after.as_bytes())?;
             to.flush().map(|()| keys)
         });
         match sent {
-            Ok(keys) => tracing::info!(client = id, keys, "snapshot sent"),
-            Err(error) => tracing::warn!(client = id, %error, "snapshot not sent"),
+            Ok(keys) => tracing::info!(client = id, keys, "RDB file sent"),
+            Err(error) => tracing::warn!(client = id, %error, "RDB file not sent"),
         }
     })
 }
 
 /// Returns the number of keys.
-fn write_snapshot(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
+fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
     let (mut dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
     if content == Content::Functions {
         dump.databases.clear();

@@ -8,11 +8,11 @@ use aryavarth_values::rdb::{
 };
 use proptest::prelude::*;
 
-const ALL_TYPES: &[u8] = include_bytes!("snapshots/all-types.rdb");
+const ALL_TYPES: &[u8] = include_bytes!("rdb_files/all-types.rdb");
 /// The same keys, with `rdbcompression no` and `rdbchecksum no`.
-const UNCOMPRESSED: &[u8] = include_bytes!("snapshots/uncompressed.rdb");
+const UNCOMPRESSED: &[u8] = include_bytes!("rdb_files/uncompressed.rdb");
 /// With the times since the keys were used.
-const IDLE: &[u8] = include_bytes!("snapshots/idle.rdb");
+const IDLE: &[u8] = include_bytes!("rdb_files/idle.rdb");
 
 const ONE_PRODUCER: Item = Item::Unsupported(Unsupported::Producers { streams: 1, ids: 1 });
 
@@ -21,11 +21,11 @@ const LONGEST: usize = 1 << 20;
 const FAR: u64 = 4_102_444_800_000;
 
 fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
-    let (mut snapshot, mut items) = (RdbReader::open(bytes, longest)?, Vec::new());
-    while let Some(item) = snapshot.read()? {
+    let (mut reader, mut items) = (RdbReader::open(bytes, longest)?, Vec::new());
+    while let Some(item) = reader.read()? {
         items.push(item);
     }
-    assert!(snapshot.offset() <= bytes.len() as u64);
+    assert!(reader.offset() <= bytes.len() as u64);
     Ok(items)
 }
 
@@ -320,7 +320,7 @@ proptest! {
 
 #[test]
 fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
-    let mut items = read(include_bytes!("snapshots/redis-8.8.rdb"), LONGEST).unwrap();
+    let mut items = read(include_bytes!("rdb_files/redis-8.8.rdb"), LONGEST).unwrap();
     assert_eq!(items.pop(), Some(ONE_PRODUCER));
     let found = entries_of(items);
     assert_eq!(found.len(), 2);
