@@ -313,7 +313,7 @@ KINDS = {OURS: Ours, ETCD: Etcd, REDIS: Redis}
 class Load:
     """The client program at work."""
 
-    def __init__(self, run, cluster, work, clients=64, pipeline=1, seconds=None, until_told=False, **more):
+    def __init__(self, run, cluster, work, clients=64, pipeline=1, seconds=None, until_eof=False, **more):
         options = {
             "peer": cluster.peer, "work": work, "endpoints": cluster.endpoints(), "clients": clients,
             "pipeline": pipeline, "seconds": seconds or run.seconds, "keys": run.keys,
@@ -322,9 +322,9 @@ class Load:
         options.update({name.replace("_", "-"): value for name, value in more.items() if value is not None})
         arguments = [run.load] + [word for name, value in options.items() for word in (f"--{name}", str(value))]
         pipe = subprocess.PIPE
-        if until_told:
+        if until_eof:
             arguments.append("--until-eof")
-        stdin = pipe if until_told else subprocess.DEVNULL
+        stdin = pipe if until_eof else subprocess.DEVNULL
         self.process = PROCESSES.start(arguments, stdout=pipe, stderr=pipe, stdin=stdin)
 
     def finish(self):
@@ -462,7 +462,7 @@ def compare_kill(run, table):
         for kind in server.turns([OURS, ETCD], number):
             with KINDS[kind](run) as cluster:
                 fill(run, cluster, run.keys)
-                work = Load(run, cluster, "put", seconds=600, until_told=True)
+                work = Load(run, cluster, "put", seconds=600, until_eof=True)
                 time.sleep(run.before)
                 cluster.leader().kill()
                 time.sleep(run.after_kill)
@@ -481,7 +481,7 @@ def compare_add(run, table, part=None):
     with Ours(run) as cluster:
         fill(run, cluster, run.add_keys)
         rate = part and part * load(run, cluster, "put", keys=run.add_keys)["ops_per_s"]
-        work = Load(run, cluster, "put", seconds=3600, until_told=True, keys=run.add_keys, timeline=1000, rate=rate)
+        work = Load(run, cluster, "put", seconds=3600, until_eof=True, keys=run.add_keys, timeline=1000, rate=rate)
         time.sleep(run.before)
         begun_unix, begun = time.time(), time.monotonic()
         cluster.join()
@@ -511,7 +511,7 @@ def compare_add(run, table, part=None):
 def compare_roll(run, table):
     with Ours(run) as cluster:
         fill(run, cluster, run.keys)
-        work = Load(run, cluster, "put", seconds=3600, until_told=True)
+        work = Load(run, cluster, "put", seconds=3600, until_eof=True)
         time.sleep(run.before)
         for node in cluster.nodes:
             node.stop()

@@ -37,8 +37,8 @@ pub struct Args {
     #[arg(long, default_value_t = 20.0, value_name = "SECONDS")]
     pub limit: f64,
     /// Longest wait for the disk to come to rest.
-    #[arg(long, default_value_t = 15.0, value_name = "SECONDS")]
-    pub settle: f64,
+    #[arg(long = "settle", default_value_t = 15.0, value_name = "SECONDS")]
+    pub idle_timeout: f64,
     /// Size of each store's own cache, if it has one.
     #[arg(long, default_value_t = 256, value_name = "N")]
     pub cache_mib: usize,
@@ -74,7 +74,8 @@ pub struct Settings {
     pub runs: usize,
     pub seconds: f64,
     pub limit: f64,
-    pub settle: f64,
+    #[serde(rename = "settle")]
+    pub idle_timeout: f64,
     pub cache_mib: usize,
     pub cold: bool,
 }
@@ -90,7 +91,7 @@ fn parse_value_len(text: &str) -> Result<usize, String> {
 pub fn parse() -> Args {
     let mut args = Args::parse();
     if args.quick {
-        (args.keys, args.runs, args.seconds, args.settle) = (20_000, 1, 1.0, 3.0);
+        (args.keys, args.runs, args.seconds, args.idle_timeout) = (20_000, 1, 1.0, 3.0);
         args.memory_keys = Some(20_000);
     }
     args
@@ -106,7 +107,7 @@ impl Args {
             runs,
             seconds: self.seconds,
             limit: self.limit,
-            settle: self.settle,
+            idle_timeout: self.idle_timeout,
             cache_mib: self.cache_mib,
             cold: self.cold,
         }

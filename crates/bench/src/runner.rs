@@ -126,8 +126,8 @@ impl Run<'_> {
     fn time_limit(&self, settings: &Settings) -> Duration {
         let keys = settings.keys.max(settings.memory_keys) as f64;
         let timed =
-            settings.limit + settings.runs as f64 * (settings.seconds * 4.0 + settings.settle);
-        let derived = 120.0 + 2.0 * timed + settings.settle + keys / 10_000.0;
+            settings.limit + settings.runs as f64 * (settings.seconds * 4.0 + settings.idle_timeout);
+        let derived = 120.0 + 2.0 * timed + settings.idle_timeout + keys / 10_000.0;
         Duration::from_secs_f64(self.args.child_limit.unwrap_or(derived))
     }
 

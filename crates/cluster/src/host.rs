@@ -47,8 +47,8 @@ pub trait Host: Send + Sync + 'static {
     /// A digest of the profile, for heartbeats; `None` if the server has ended.
     fn profile_digest(&self) -> Option<u64>;
 
-    /// Ends the process, which must not go on as this node.
-    fn end(&self, why: NodeError);
+    /// Shuts down the process, which must not go on as this node.
+    fn shutdown(&self, why: NodeError);
 
     /// Records the duration and the outcome of a sync.
     fn note_sync(&self, took: Duration, outcome: &aryavarth::Result<()>);

@@ -84,7 +84,7 @@ impl MetaGroup {
         let (release, version) = (self.context.options.newest_version, topology.version());
         if release < version {
             let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };
-            return self.context.host.end(too_old.into());
+            return self.context.host.shutdown(too_old.into());
         }
         if let Err(error) = self.version_file.raise(version) {
             tracing::warn!(%error, "cluster version not written");
@@ -120,14 +120,14 @@ impl MetaGroup {
         self.reconcile_now.notify_one();
         // The other way round is the first step towards a sharded cluster.
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
-            self.context.host.end(NodeError::other_mode(Mode::Sharded));
+            self.context.host.shutdown(NodeError::other_mode(Mode::Sharded));
         }
         if topology.node(self.knowledge.id()).is_none()
             && topology.next_node() > self.knowledge.id()
         {
             let why =
                 "this node was removed from the cluster: empty the directory and let it join again";
-            self.context.host.end(NodeError::Refused(why.to_owned()));
+            self.context.host.shutdown(NodeError::Refused(why.to_owned()));
         }
     }
 

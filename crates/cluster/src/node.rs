@@ -184,7 +184,7 @@ impl ClusterNode {
                 }
                 self.check_alone(&identity_file, node).await?;
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
-                self.settle_in(member, start.contacts());
+                self.become_member(member, start.contacts());
                 Ok(())
             }
         }
@@ -211,7 +211,7 @@ impl ClusterNode {
     ) -> Result<(), NodeError> {
         let (identity_file, member) = Member::found(self.context.clone(), identity_file).await?;
         identity_file.write(&self.context.options.data_dir)?;
-        self.settle_in(member, contacts);
+        self.become_member(member, contacts);
         Ok(())
     }
 
@@ -247,7 +247,7 @@ impl ClusterNode {
         }
     }
 
-    fn settle_in(&self, member: Arc<Member>, contacts: &[String]) {
+    fn become_member(&self, member: Arc<Member>, contacts: &[String]) {
         member.begin(&contacts.into());
         // Set once: at the start, or by the one task that joins.
         let _ = self.member.set(member);
@@ -304,7 +304,7 @@ impl ClusterNode {
         begin(&self.handle, async move {
             if let Err(error) = node.join_or_found(requests).await {
                 tracing::error!(%error, "cannot join the cluster");
-                node.context.host.end(error);
+                node.context.host.shutdown(error);
             }
         });
     }
@@ -334,11 +334,11 @@ impl ClusterNode {
         };
         match Waiter::new(options, &self.contacts, state).run(requests).await? {
             EndOfWait::Admitted(welcome) => {
-                let settle = || joining::settle(data_dir, incarnation, &welcome);
-                let (identity_file, topology) = joining::once_there_is_room(settle).await?;
+                let write = || joining::write_files(data_dir, incarnation, &welcome);
+                let (identity_file, topology) = joining::once_there_is_room(write).await?;
                 let member =
                     Member::start(self.context.clone(), identity_file, Some(topology)).await?;
-                self.settle_in(member, listed);
+                self.become_member(member, listed);
                 Ok(())
             }
             EndOfWait::MayFound(InitRequest { shards, factor, outcome }) => {

@@ -29,5 +29,5 @@ planted_bugs! {
     /// A leader goes on answering while its shard is split.
     split_is_not_barred = SplitNotBarred;
     /// The node learns of splits from the topology alone.
-    split_is_not_heard = SplitNotHeard;
+    split_is_not_noticed = SplitNotNoticed;
 }

@@ -92,7 +92,7 @@ impl Data {
     /// Starts a graceful shutdown.
     pub fn request_shutdown(&self) {
         self.shutdown.request();
-        self.eviction.end();
+        self.eviction.shutdown();
     }
 
     /// Ends long reads and scripts.

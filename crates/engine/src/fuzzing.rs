@@ -55,7 +55,7 @@ pub fn kvs1_log(bytes: &[u8]) {
 
 /// Changes bytes in the files of a store, then opens and reads it. Four bytes of input for each
 /// change: file, offset (two bytes), new byte.
-pub fn damaged_store(bytes: &[u8]) {
+pub fn corrupt_store(bytes: &[u8]) {
     let disk = sample();
     let files = disk.files();
     for change in bytes.chunks_exact(4) {

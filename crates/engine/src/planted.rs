@@ -39,7 +39,7 @@ pub enum Planted {
     /// A leader accepts writes while its shard is split.
     SplitNotBarred,
     /// A node learns of splits only from the topology.
-    SplitNotHeard,
+    SplitNotNoticed,
     /// `XADD` does not write the entry to a large stream.
     StreamEntryLost,
     /// `XREADGROUP` does not store which entries the group has read.
@@ -74,7 +74,7 @@ impl Planted {
         Planted::FollowerDoesNotWait,
         Planted::SplitKeysNotCopied,
         Planted::SplitNotBarred,
-        Planted::SplitNotHeard,
+        Planted::SplitNotNoticed,
         Planted::StreamEntryLost,
         Planted::StreamEntryRepeated,
         Planted::PendingEntryLost,

@@ -109,7 +109,7 @@ impl<T: Send + 'static> JobQueue<T> {
         }
     }
 
-    fn end(&self) {
+    fn shutdown(&self) {
         *self.sender.lock() = None;
     }
 
@@ -260,10 +260,10 @@ impl Jobs {
 
     /// Ends the threads once their queues are empty. Returns those for scripts.
     pub fn stop(&self) -> Vec<JoinHandle<()>> {
-        self.tasks.end();
-        self.fetches.end();
-        self.scripts.end();
-        self.background.end();
+        self.tasks.shutdown();
+        self.fetches.shutdown();
+        self.scripts.shutdown();
+        self.background.shutdown();
         self.script_threads.lock().take().unwrap_or_default()
     }
 }

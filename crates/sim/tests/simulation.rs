@@ -63,7 +63,7 @@ fn bound(bug: Planted) -> u64 {
         | Planted::ReadBeforeReady
         | Planted::SnapshotWithoutTail
         | Planted::SplitKeysNotCopied
-        | Planted::SplitNotHeard => 20,
+        | Planted::SplitNotNoticed => 20,
         // Clients use collections only in every fifth seed.
         Planted::AcknowledgmentLost
         | Planted::BlockedPopNotWritten
@@ -176,7 +176,7 @@ fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
-    find(Planted::SplitNotHeard, 5);
+    find(Planted::SplitNotNoticed, 5);
 }
 
 #[test]

@@ -140,15 +140,19 @@ pub const HOUSE_WORDS: &[(&str, &str)] = &[
 /// Identifiers, and what to write instead. `*part` bans all that contain `part`, in any case.
 pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
     ("tell|told|is_told", "notify, reported"),
-    ("heard|is_heard", "last_seen, received"),
-    ("damage|damaged|Damaged|is_damaged", "corrupt, corruption"),
+    ("*heard", "last_seen, received"),
+    ("*damage", "corrupt, corruption"),
     ("*patience", "timeout"),
     ("*processor", "cpu"),
     ("*dump_file|*DumpFile", "rdb_file"),
-    ("Damage|Told|Rubbish", "Corrupt, Reported, Garbage"),
-    ("Settled|is_settled", "committed, stable"),
+    ("Told|Rubbish", "Reported, Garbage"),
+    ("*settle", "commit, drain, stable"),
+    ("*anew", "again, rebuild"),
     ("mend|mended|is_mended", "repair"),
 ];
+
+/// Fields that have the name of a setting or an option. They may contain a banned part.
+pub const EXTERNAL_NAMES: &[&str] = &["on_damage", "skip_damaged"];
 
 /// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
 pub const REASONS_TO_IGNORE: &[&str] = &[

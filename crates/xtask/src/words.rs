@@ -32,7 +32,10 @@ pub fn in_identifiers(tree: &Tree, rules: &[(&str, &str)]) -> Vec<String> {
         let occurs = |name: &str| lower.contains(&name.replace('*', "").to_ascii_lowercase());
         for (name, better) in each(rules).filter(|(name, _)| occurs(name)) {
             let has_name = |line: &&Line| match name.strip_prefix('*') {
-                Some(part) => line.code.to_ascii_lowercase().contains(part),
+                Some(part) => identifiers(&line.code).any(|it| {
+                    it.to_ascii_lowercase().contains(&part.to_ascii_lowercase())
+                        && !rules::EXTERNAL_NAMES.contains(&it)
+                }),
                 None => identifiers(&line.code).any(|it| it == name),
             };
             for Line { number, .. } in file.lines().iter().filter(has_name) {
@@ -128,5 +131,12 @@ mod tests {
             Tree::of(&[("fuzz/a.rs", "struct Odd;\nconst MAX_ODDS: u8;\nf(\"Odd\") // Odd")]);
         assert_eq!(places(&in_identifiers(&tree, &[("Odd", "")])), ["fuzz/a.rs:1"]);
         assert_eq!(places(&in_identifiers(&tree, &[("*odd", "")])), ["fuzz/a.rs:1", "fuzz/a.rs:2"]);
+        assert_eq!(places(&in_identifiers(&tree, &[("*Odds", "")])), ["fuzz/a.rs:2"]);
+    }
+
+    #[test]
+    fn an_external_name_may_have_a_banned_part() {
+        let tree = Tree::of(&[("fuzz/a.rs", "let on_damage;\nlet on_damage_too;")]);
+        assert_eq!(places(&in_identifiers(&tree, &[("*damage", "")])), ["fuzz/a.rs:2"]);
     }
 }

@@ -315,13 +315,13 @@ impl WireClient {
                 rest.pending.extend(unanswered.iter().map(|&index| (index, None)));
             }
             for (index, answer) in which.into_iter().zip(answers) {
-                done += self.settle(index, answer, rest, tally);
+                done += self.record_answer(index, answer, rest, tally);
             }
         }
         done
     }
 
-    fn settle(&self, index: usize, answer: Answered, rest: &mut Rest, tally: &mut Tally) -> usize {
+    fn record_answer(&self, index: usize, answer: Answered, rest: &mut Rest, tally: &mut Tally) -> usize {
         match answer {
             Answered::Done => return 1,
             Answered::Missing => {

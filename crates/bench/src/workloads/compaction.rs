@@ -18,12 +18,12 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     bench.fill(&*store, 0)?;
     bench.overwrite(&*store, 1, 0)?;
     store.sync()?;
-    bench.settle()?;
+    bench.await_idle_disk()?;
     // One compaction up front shows whether there is such a call, before time is spent on it.
     store.compact()?;
     for run in 0..bench.task.settings.runs {
         bench.overwrite(&*store, run as u32 + 2, 0)?;
-        bench.settle()?;
+        bench.await_idle_disk()?;
         let mut figures = Figures::new();
         let (gets, sets) = pair(bench, &*store, &AtomicBool::new(true))?;
         record(&mut figures, "quiet", &gets, &sets);

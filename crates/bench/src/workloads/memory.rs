@@ -11,7 +11,7 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
     store.sync()?;
-    bench.settle()?;
+    bench.await_idle_disk()?;
     let mut figures = Figures::new();
     bench.memory_figures(&mut figures)?;
     bench.disk_figures(&mut figures)?;

@@ -22,12 +22,12 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let phase = plan.run(|_| overwriter(bench, &*store))?;
     finish(bench, &*store, phase.ops)?;
     store.sync()?;
-    let settled = bench.settle()?;
+    let waited = bench.await_idle_disk()?;
 
     let mut figures = phase.figures();
     let cpu = (Cpu::now() - before).total().as_secs_f64() * 1e6 / wanted as f64;
     figures.insert("cpu_at_rest_us_per_op".into(), cpu);
-    figures.insert("settle_s".into(), settled.as_secs_f64());
+    figures.insert("settle_s".into(), waited.as_secs_f64());
     let written = device_bytes_written()? as f64 / bench.live_bytes();
     figures.insert("write_amplification".into(), written / f64::from(ROUNDS + 1));
     bench.memory_figures(&mut figures)?;

@@ -35,7 +35,7 @@ impl Bench<'_> {
         let store = self.open(Durability::Os)?;
         self.overwrite(&*store, 0, 0)?;
         store.sync()?;
-        self.settle()?;
+        self.await_idle_disk()?;
         Ok(store)
     }
 
@@ -76,8 +76,8 @@ impl Bench<'_> {
 
     /// Waits until the bytes on disk have not changed for two seconds, or the time for it is up.
     /// Returns how long it took, the quiet seconds left out.
-    pub fn settle(&self) -> Result<Duration> {
-        let limit = Duration::from_secs_f64(self.task.settings.settle);
+    pub fn await_idle_disk(&self) -> Result<Duration> {
+        let limit = Duration::from_secs_f64(self.task.settings.idle_timeout);
         let begin = Instant::now();
         let mut disk = Disk::of(&self.task.dir)?;
         let mut changed = begin;

@@ -33,7 +33,7 @@ pub fn compacted(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
     let store = bench.open_filled()?;
     match store.compact() {
         Err(error) if error.to_string() != NO_COMPACTION => return Err(error),
-        _ => bench.settle()?,
+        _ => bench.await_idle_disk()?,
     };
     measure(bench, store, scan, say)
 }

@@ -12,7 +12,7 @@ pub fn run(bench: &Bench<'_>, reads: u64, threads: usize, say: Say<'_>) -> Resul
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
     store.sync()?;
-    bench.settle()?;
+    bench.await_idle_disk()?;
     let seconds = bench.task.settings.seconds;
     phase(bench, &*store, reads, Plan::sampled(threads, seconds / 2.0), 0)?;
     for run in 1..=bench.task.settings.runs {

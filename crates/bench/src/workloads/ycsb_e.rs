@@ -30,7 +30,7 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let order = bench.order(0);
     bench.set_in_batches(&*store, 0..bench.keys, 0, |place| 2 * order.at(place))?;
     store.sync()?;
-    bench.settle()?;
+    bench.await_idle_disk()?;
     let new_keys = NewKeys { order: bench.order(1), keys: bench.keys, used: AtomicU64::new(0) };
     bench.repeat(say, |seconds, run| {
         let phase = Plan::sampled(1, seconds).run(|_| mix(bench, &*store, &new_keys, run))?;

@@ -127,7 +127,7 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
         let _ = editor.load_history(place);
     }
     let first = session.connect();
-    settle(session, first, printer)?;
+    report_connection(session, first, printer)?;
     editor.set_helper(Some(Assistant { commands: Commands::default() }));
     let mut is_known = false;
     loop {
@@ -242,7 +242,7 @@ fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
         return Ok(true);
     }
     let connected = session.connect();
-    let is_connected = settle(session, connected, printer)?;
+    let is_connected = report_connection(session, connected, printer)?;
     if is_connected {
         printer.remark(&format!("Connected to {} again.", session.name()))?;
     }
@@ -256,7 +256,11 @@ fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
 }
 
 /// Prints why there is no connection, or why the login failed.
-fn settle(session: &mut Session, connected: Result<()>, printer: &mut Printer<'_>) -> Result<bool> {
+fn report_connection(
+    session: &mut Session,
+    connected: Result<()>,
+    printer: &mut Printer<'_>,
+) -> Result<bool> {
     match connected {
         Ok(()) => Ok(true),
         Err(failure) if failure.is(Exit::Refused) => {

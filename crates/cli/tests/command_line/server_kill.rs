@@ -49,7 +49,7 @@ struct Progress {
 
 impl Progress {
     /// Takes over what was found, if it can be.
-    fn settle(&mut self, found: u64, what: &str) {
+    fn confirm(&mut self, found: u64, what: &str) {
         let possible = self.acknowledged..=self.tried;
         assert!(possible.contains(&found), "{what} is {found}, possible is {possible:?}");
         *self = Progress { acknowledged: found, tried: found };
@@ -197,12 +197,12 @@ impl Known {
         };
         for (at, progress) in self.counters.iter_mut().enumerate() {
             let key = counter(client, at as u64);
-            progress.settle(number(get(connection, &key)), &key);
+            progress.confirm(number(get(connection, &key)), &key);
         }
         let left = number(get(connection, &format!("left:{client}")));
         let right = number(get(connection, &format!("right:{client}")));
         assert_eq!(left, right, "client {client}: half of a transaction");
-        self.pair.settle(left, "a pair");
+        self.pair.confirm(left, "a pair");
         for (at, progress) in self.slots.iter_mut().enumerate() {
             let key = slot(client, at as u64);
             let found = get(connection, &key);
@@ -214,7 +214,7 @@ impl Known {
                 let shown = found.map(|bytes| bytes.escape_ascii().to_string());
                 panic!("{key}: {shown:?}, known {progress:?}")
             });
-            progress.settle(found, &key);
+            progress.confirm(found, &key);
         }
     }
 }

@@ -194,7 +194,7 @@ impl TimeMarks {
             return Ok(TakeOver::Later);
         }
         // Learn of splits first: this node must not answer for slots that another shard owns now.
-        if !planted::split_is_not_heard() {
+        if !planted::split_is_not_noticed() {
             self.shards.slots().open(split::split_off(&self.store, shard)?);
         }
         let mark = self.mark(shard)?.unwrap_or_default();

@@ -132,7 +132,7 @@ impl LocalHealth {
             return Liveness::Ending;
         }
         let Some(error) = self.node.failure() else { return Liveness::Running };
-        self.context.host.end(NodeError::DiskFailed(error));
+        self.context.host.shutdown(NodeError::DiskFailed(error));
         Liveness::Ending
     }
 }

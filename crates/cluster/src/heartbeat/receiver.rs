@@ -183,7 +183,7 @@ pub(crate) fn overview(member: &Member) -> News {
 pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
     relay::accept(&mut member.known(), &mut news);
     if let Some(why) = news.end {
-        return member.context.host.end(NodeError::Refused(why));
+        return member.context.host.shutdown(NodeError::Refused(why));
     }
     if let Some(topology) = news.topology {
         match Topology::decode(&topology) {

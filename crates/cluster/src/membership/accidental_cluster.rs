@@ -70,7 +70,7 @@ impl AccidentalClusterDetector {
             if is_old || self.has_keys_of_clients() {
                 return tracing::error!(why, "clients may find two clusters");
             }
-            return self.context.host.end(NodeError::Refused(why));
+            return self.context.host.shutdown(NodeError::Refused(why));
         }
     }
 

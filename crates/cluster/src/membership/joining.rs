@@ -209,7 +209,7 @@ pub(crate) async fn once_there_is_room<T>(
 }
 
 /// Writes the files of a node that was admitted.
-pub(crate) fn settle(
+pub(crate) fn write_files(
     data_dir: &DataDir,
     incarnation: Incarnation,
     welcome: &Welcome,

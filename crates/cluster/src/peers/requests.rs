@@ -106,7 +106,7 @@ impl PeerHandler for PeerRequestHandler {
         let Some(member) = self.member() else { return };
         let directory = member.context.options.data_dir.directory().to_owned();
         let (node, index) = (member.id(), entry.index.0);
-        member.context.host.end(NodeError::Contradicted { node, shard, index, directory });
+        member.context.host.shutdown(NodeError::Contradicted { node, shard, index, directory });
     }
 
     fn successor(&self, group: Group) -> Later<Option<NodeId>> {

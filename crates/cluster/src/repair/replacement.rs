@@ -182,8 +182,8 @@ async fn replace(
             }
         };
     put_aside(data_dir, node, &before)?;
-    let settle = || joining::settle(data_dir, identity_file.incarnation, &welcome);
-    joining::once_there_is_room(settle).await.map(drop)
+    let write = || joining::write_files(data_dir, identity_file.incarnation, &welcome);
+    joining::once_there_is_room(write).await.map(drop)
 }
 
 /// Whether the store has not been moved aside yet.

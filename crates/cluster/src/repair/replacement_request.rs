@@ -114,7 +114,7 @@ impl ReplacementSeeker {
             )?;
             let why = "corruption hides keys on this node, and the other nodes can do without it: start the node \
                        again, and a new one replaces it, which the other nodes fill";
-            self.member.context.host.end(NodeError::Refused(why.to_owned()));
+            self.member.context.host.shutdown(NodeError::Refused(why.to_owned()));
         }
         Ok(())
     }

@@ -83,7 +83,7 @@ impl CorruptionReports {
     pub(crate) fn ask_for_replacement(&self, corruption: &Error) {
         let corruption = corruption.place();
         match self.note_corrupt() {
-            Ok(Noted::Anew) => {
+            Ok(Noted::Now) => {
                 tracing::error!(
                     corruption,
                     "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
@@ -115,11 +115,11 @@ impl CorruptionReports {
         let noted = IdentityFile { phase, ..*identity_file };
         noted.write(&self.context.options.data_dir)?;
         *identity_file = noted;
-        Ok(Noted::Anew)
+        Ok(Noted::Now)
     }
 }
 
 enum Noted {
-    Anew,
+    Now,
     Before,
 }

@@ -367,7 +367,7 @@ impl RollbackDetector {
         let is_alone =
             self.knowledge.topology().is_some_and(|it| alone(&it, self.knowledge.id()).is_some());
         if !is_alone {
-            self.context.host.end(rolled_back);
+            self.context.host.shutdown(rolled_back);
         } else if !std::mem::replace(&mut self.positions().is_reported, true) {
             tracing::error!(%rolled_back, "{GOES_ON}");
         }

@@ -49,7 +49,7 @@ const ELECTION: Duration = Duration::from_millis(60);
 pub(crate) fn listener(slots: &Arc<Slots>, questions: &Arc<PeerRequestHandler>) -> split::Listener {
     let (slots, questions) = (Arc::clone(slots), Arc::clone(questions));
     Arc::new(move |into: &BTreeSet<ShardId>| {
-        if !planted::split_is_not_heard() {
+        if !planted::split_is_not_noticed() {
             slots.open(into.iter().copied());
         }
         // There may be a replica to adopt, even if the slots were known before.

@@ -13,7 +13,7 @@ use crate::peers::messages::{Heartbeat, LeaderReport};
 use crate::status::{Condition, Missing, OutageReason, Summary};
 
 /// Three nodes and their reports. Node 1 leads the meta group and both shards.
-struct Heard {
+struct Reports {
     topology: Topology,
     heartbeats: BTreeMap<NodeId, Heartbeat>,
     silent: BTreeMap<NodeId, Duration>,
@@ -30,7 +30,7 @@ fn new_node(id: u64) -> NewNode {
     }
 }
 
-fn three() -> Heard {
+fn three() -> Reports {
     let shards = ShardCount::new(2).unwrap();
     let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, new_node(1));
     for id in [2, 3] {
@@ -52,10 +52,10 @@ fn three() -> Heard {
     let leader = Heartbeat { led: (0..=2).map(led).collect(), ..Heartbeat::default() };
     let others = [2, 3].map(|id| (NodeId(id), Heartbeat::default()));
     let heartbeats = others.into_iter().chain([(NodeId(1), leader)]).collect();
-    Heard { topology, heartbeats, silent: BTreeMap::new(), leaderless: BTreeMap::new() }
+    Reports { topology, heartbeats, silent: BTreeMap::new(), leaderless: BTreeMap::new() }
 }
 
-impl Heard {
+impl Reports {
     fn evidence(&self) -> Evidence<'_> {
         let reachability = |node: NodeId| match self.silent.contains_key(&node) {
             true => Reachability::Unreachable,

@@ -75,7 +75,7 @@ impl Host for FakeHost {
         }
     }
 
-    fn end(&self, why: NodeError) {
+    fn shutdown(&self, why: NodeError) {
         self.ended.lock().get_or_insert_with(|| why.to_string());
     }
 

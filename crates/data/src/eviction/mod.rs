@@ -88,15 +88,15 @@ impl Eviction {
         self.signal.changed.notify_all();
     }
 
-    /// Wakes the thread, so that it notices the end of the server.
-    pub fn end(&self) {
+    /// Wakes the thread, so that it notices the shutdown.
+    pub fn shutdown(&self) {
         self.set_needed(true);
     }
 }
 
 impl Drop for Eviction {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 

@@ -208,12 +208,12 @@ impl Garbage {
     }
 
     /// Frees more blocks than the current batch retired. Called after `version` was published.
-    pub fn settle(&mut self, arena: &mut Arena, version: Version) {
+    pub fn after_publish(&mut self, arena: &mut Arena, version: Version) {
         let retired = std::mem::take(&mut self.recent);
         self.since_advance += retired;
         self.collect(arena, version, FREED_AT_LEAST + retired);
         if version.0.is_multiple_of(GATHER_INTERVAL) {
-            arena.settle();
+            arena.release_recent();
         }
     }
 

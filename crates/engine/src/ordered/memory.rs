@@ -269,7 +269,7 @@ impl Arena {
     }
 
     /// Gives the recently freed blocks to any size. Otherwise a few could keep many chunks.
-    pub fn settle(&mut self) {
+    pub fn release_recent(&mut self) {
         for pool in 0..self.pools.len() {
             for units in 0..=PAGE {
                 while let Some(block) = self.pools[pool].recent[units as usize].pop() {
@@ -298,7 +298,7 @@ impl Arena {
     pub fn drain(&mut self, kept: Option<Block>) {
         debug_assert!(!self.is_draining());
         // Blocks that are kept for the next use may be in the chunks to drain.
-        self.settle();
+        self.release_recent();
         let kept = kept.map(|block| (block.0 / CHUNK) as usize);
         for pool in [Use::Inner, Use::Leaves] {
             self.drain_pool(pool, kept);

@@ -216,7 +216,7 @@ impl Tree {
         let writer = &mut *self.writer();
         let version = writer.root.version;
         let may_have_more = writer.garbage.collect(&mut writer.arena, version, budget);
-        writer.arena.settle();
+        writer.arena.release_recent();
         self.room.update(writer.view().len(), writer.arena.chunks_in_use());
         may_have_more
     }
@@ -352,7 +352,7 @@ impl Batch<'_> {
 
     fn free_replaced(&mut self) {
         let writer = &mut *self.writer;
-        writer.garbage.settle(&mut writer.arena, writer.root.version);
+        writer.garbage.after_publish(&mut writer.arena, writer.root.version);
         self.tree.room.update(writer.view().len(), writer.arena.chunks_in_use());
     }
 }

@@ -39,7 +39,7 @@ impl Open {
         self.threads.stop(&self.core);
         // Lets the next opening know what is committed without asking a leader.
         let _ = self.core.save_states();
-        let ended = self.core.end();
+        let ended = self.core.shutdown();
         // Operations that are still running find their writes synced, and cannot write again.
         self.core.contents.segments.close();
         self.core.contents.segments.snapshots.end_all();
@@ -60,7 +60,7 @@ impl Drop for Open {
 
 impl Core {
     /// Syncs and finishes all work. Nothing else uses the store any more.
-    fn end(&self) -> Result<()> {
+    fn shutdown(&self) -> Result<()> {
         if self.contents.segments.fence.check().is_err() {
             // Writers that waited for a sync got the error. With other durability settings, the
             // last writes may still be synced.

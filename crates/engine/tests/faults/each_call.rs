@@ -47,7 +47,7 @@ impl Allowed {
     }
 
     /// Now it is known.
-    fn settle(&mut self, found: Contents) {
+    fn confirm(&mut self, found: Contents) {
         self.assert(&found, "reopened");
         self.certain = found;
         self.perhaps = None;
@@ -140,7 +140,7 @@ impl Faulty<'_> {
             reopen(&self.disk, self.durability)
         });
         let store = store.expect("the fault was there only once");
-        self.allowed.settle(self.read_twice(&store));
+        self.allowed.confirm(self.read_twice(&store));
         store
     }
 

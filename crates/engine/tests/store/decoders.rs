@@ -49,7 +49,7 @@ fn parts_of_kvs1_lines_in_any_order() {
 
 #[test]
 fn bytes_anywhere_in_the_files_of_a_store() {
-    feed(400, 16, fuzzing::damaged_store);
+    feed(400, 16, fuzzing::corrupt_store);
 }
 
 #[test]

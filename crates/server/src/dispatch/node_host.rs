@@ -76,7 +76,7 @@ impl Host for ServerHost {
         self.0.upgrade().map(|server| compare::digest(&server))
     }
 
-    fn end(&self, why: NodeError) {
+    fn shutdown(&self, why: NodeError) {
         if let Some(server) = self.0.upgrade() {
             server.shutdown_because(why);
         }

@@ -204,7 +204,7 @@ impl Supervisor {
         let was_lost = text.contains("was removed from the cluster");
         if cluster.takes_for_lost() && was_lost {
             match is_spared(cluster, id) {
-                true => self.begin_anew(cluster, id).await,
+                true => self.wipe_and_join(cluster, id).await,
                 // What it has may be needed, as another disk is corrupt, which the cluster may not know.
                 false => self.start_soon(cluster, id),
             }
@@ -216,7 +216,7 @@ impl Supervisor {
     }
 
     /// Empties the disk of a machine, and has it join as a new node.
-    async fn begin_anew(&mut self, cluster: &mut Cluster, id: MachineId) {
+    async fn wipe_and_join(&mut self, cluster: &mut Cluster, id: MachineId) {
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
         cluster.trace.note(format_args!("m{id} is emptied"));
         machine.wipe();
@@ -252,7 +252,7 @@ impl Supervisor {
                 && does_without(cluster, &topology, node)
             {
                 cluster.crash(id, CrashPlan::LoseUnsynced).await;
-                self.begin_anew(cluster, id).await;
+                self.wipe_and_join(cluster, id).await;
             }
         }
     }

@@ -81,7 +81,7 @@ impl TestCluster {
             directory: tempfile::tempdir().unwrap(),
         };
         std::fs::write(cluster.directory.path().join("secret"), "the secret of all tests").unwrap();
-        (0..count).for_each(|_| cluster.settle());
+        (0..count).for_each(|_| cluster.add_site());
         cluster
     }
 
@@ -152,7 +152,7 @@ impl TestCluster {
     }
 
     /// A place for one more node. Other nodes find it at a host of its own, as if it had a machine to itself.
-    fn settle(&mut self) {
+    fn add_site(&mut self) {
         let own_host = self.host.replacen(".0.", &format!(".{}.", self.sites.len() + 1), 1);
         let address = |host: &str| format!("{host}:{}", free_port(host));
         let (client, peer) = (address(&self.host), address(&own_host));
@@ -162,7 +162,7 @@ impl TestCluster {
     /// Gives all nodes, of which none runs, other addresses.
     pub fn move_all(&mut self) {
         let before = self.sites.len();
-        (0..before).for_each(|_| self.settle());
+        (0..before).for_each(|_| self.add_site());
         self.sites.drain(..before);
     }
 
@@ -241,7 +241,7 @@ impl TestCluster {
 
     /// Starts one more node on this machine; its number.
     pub fn add(&mut self) -> usize {
-        self.settle();
+        self.add_site();
         self.run(self.sites.len() - 1);
         self.sites.len() - 1
     }

@@ -95,17 +95,17 @@ fn happenings() -> Result<()> {
         let mut model = fresh()?;
         let partners = model.partners(nodes / 2);
         model.die(nodes / 2);
-        row(&format!("a node is lost that had {partners} partners"), model.settle()?);
+        row(&format!("a node is lost that had {partners} partners"), model.converge()?);
         let mut model = fresh()?;
         model.join()?;
-        row("a node is added", model.settle()?);
+        row("a node is added", model.converge()?);
         let mut model = fresh()?;
         model.set_state(nodes / 2, NodeState::Draining)?;
-        row("a node is drained", model.settle()?);
+        row("a node is drained", model.converge()?);
     }
     let mut model = Model::at_rest(90, 1024, FACTOR, COPYING)?;
     (90..100).try_for_each(|_| model.join())?;
-    row_of("90 to 100", 1024, "ten nodes are added at once", model.settle()?);
+    row_of("90 to 100", 1024, "ten nodes are added at once", model.converge()?);
     Ok(())
 }
 

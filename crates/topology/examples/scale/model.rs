@@ -170,7 +170,7 @@ impl Model {
     }
 
     /// Steps and time, until there is nothing left to do or to wait for.
-    pub fn settle(&mut self) -> Result<Run> {
+    pub fn converge(&mut self) -> Result<Run> {
         let mut run = Run::default();
         let begun = self.now;
         loop {

@@ -41,8 +41,8 @@ pub fn spread_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
 /// chain of the busiest node that has one, and makes no other node as busy.
 pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
-    let mut settled = spread.leaders.iter().zip(choices).enumerate();
-    let misplaced = settled.find_map(|(index, (leader, choice))| {
+    let mut chosen = spread.leaders.iter().zip(choices).enumerate();
+    let misplaced = chosen.find_map(|(index, (leader, choice))| {
         let to = leader.filter(|_| choice.current.is_some() && choice.current != *leader)?;
         Some((index, to))
     });
@@ -347,10 +347,10 @@ mod tests {
         #[test]
         fn an_even_spread_is_stable(choices in proptest::collection::vec(any_choice(), 0..20)) {
             let leaders = spread_leaders(&choices);
-            let settled: Vec<_> = choices.into_iter().zip(&leaders)
+            let balanced: Vec<_> = choices.into_iter().zip(&leaders)
                 .map(|(choice, &current)| LeaderChoice { current, ..choice })
                 .collect();
-            prop_assert_eq!(spread_leaders(&settled), leaders);
+            prop_assert_eq!(spread_leaders(&balanced), leaders);
         }
 
         #[test]

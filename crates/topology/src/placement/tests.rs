@@ -23,7 +23,7 @@ fn spread_of(loads: &[usize]) -> usize {
 }
 
 /// Moves all replicas to their wanted places.
-fn settle(topology: &mut Topology) {
+fn converge(topology: &mut Topology) {
     for (index, voters) in voters_of(topology).into_iter().enumerate() {
         let shard = ShardId(index as u16);
         topology.apply(&Change::AdoptVoters { shard, voters }).unwrap();
@@ -82,7 +82,7 @@ fn a_factor_of_one_spreads_single_replicas() {
 #[test]
 fn a_fourth_node_gets_its_share_and_nothing_else_moves() {
     let mut topology = active(16, 3, &[None; 3]);
-    settle(&mut topology);
+    converge(&mut topology);
     topology.apply(&Change::AddNode(crate::testing::new_node(4, None))).unwrap();
     assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 17], "who is joining has nothing yet");
     put(&mut topology, 4, NodeState::Active);
@@ -105,7 +105,7 @@ fn a_group_keeps_both_live_copies_if_it_loses_a_node_during_a_drain() {
 #[test]
 fn a_drained_node_loses_all_replicas() {
     let mut topology = active(16, 3, &[None; 4]);
-    settle(&mut topology);
+    converge(&mut topology);
     put(&mut topology, 2, NodeState::Draining);
     assert_eq!(voters_of(&topology), vec![set(&[1, 3, 4]); 17]);
     put(&mut topology, 3, NodeState::Draining);
@@ -124,7 +124,7 @@ fn the_last_node_keeps_its_replicas() {
 #[test]
 fn the_place_of_a_gone_node_is_kept_until_another_takes_it() {
     let mut topology = active(4, 3, &[None; 3]);
-    settle(&mut topology);
+    converge(&mut topology);
     put(&mut topology, 2, NodeState::Gone);
     assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 5]);
     topology.apply(&Change::AddNode(crate::testing::new_node(4, None))).unwrap();
@@ -135,7 +135,7 @@ fn the_place_of_a_gone_node_is_kept_until_another_takes_it() {
 #[test]
 fn the_meta_group_keeps_no_place_for_a_removed_node() {
     let mut topology = active(4, 3, &[None; 5]);
-    settle(&mut topology);
+    converge(&mut topology);
     put(&mut topology, 5, NodeState::Gone);
     assert_eq!(voters_of(&topology)[0], set(&[1, 2, 3, 4, 5]));
     topology.apply(&Change::note_leaving(NodeId(5))).unwrap();
@@ -270,7 +270,7 @@ proptest! {
     #[test]
     fn a_wanted_placement_is_stable(topology in any_topology(&["a", "b", "c"])) {
         let mut topology = topology;
-        settle(&mut topology);
+        converge(&mut topology);
         let stable: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();
         prop_assert_eq!(voters_of(&topology), stable);
     }

@@ -22,7 +22,7 @@ fn imbalance(world: &World, quantity: Quantity, amount: impl Fn(ShardId) -> u64)
 }
 
 fn assert_even(world: &mut World, quantities: &[Quantity]) {
-    world.settle();
+    world.converge();
     let (map, nodes) = (world.topology().shards(), world.topology().nodes().len());
     for &quantity in quantities {
         let ratio = imbalance(world, quantity, |shard| map.width(shard).into());
@@ -33,7 +33,7 @@ fn assert_even(world: &mut World, quantities: &[Quantity]) {
 fn grown(zones: &[u8]) -> World {
     let mut world = World::growing(1024, 3);
     zones.iter().for_each(|zone| world.join(*zone));
-    world.settle();
+    world.converge();
     world
 }
 
@@ -43,7 +43,7 @@ fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
     for (ranges, factor) in [(1024, 3), (1024, 1), (64, 3)] {
         let mut world = World::growing(ranges, factor);
         world.join(NO_ZONE);
-        world.settle();
+        world.converge();
         for _ in 3..=12 {
             world.join(NO_ZONE);
             assert_even(&mut world, &Quantity::ALL);
@@ -70,17 +70,17 @@ fn hosts_in_three_zones_have_even_shares() {
 fn each_shard_stays_in_three_zones_while_many_hosts_come_or_go() {
     let mut world = grown(&[1, 2]);
     world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
-    let settle = |world: &mut World| {
-        for step in world.settle() {
+    let converge = |world: &mut World| {
+        for step in world.converge() {
             if let Step::ChangeVoters { voters, .. } = &step {
                 assert!((0..3).all(|zone| voters.iter().any(|it| it.0 % 3 == zone)), "{step:?}");
             }
         }
     };
     (3..12).for_each(|host| world.join(host % 3));
-    settle(&mut world);
+    converge(&mut world);
     (0..6).for_each(|which| world.put(which, NodeState::Draining));
-    settle(&mut world);
+    converge(&mut world);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_new_host_gets_its_share_with_few_other_copies() {
     let mut world = grown(&[NO_ZONE; 2]);
     for hosts in 4..=12 {
         world.join(NO_ZONE);
-        let (steps, map) = (world.settle(), world.topology().shards());
+        let (steps, map) = (world.converge(), world.topology().shards());
         let copied = steps.iter().map(|step| match step {
             Step::AddLearner { shard, .. } => map.width(*shard),
             _ => 0,
@@ -114,7 +114,7 @@ fn replicas_follow_the_bytes_and_leaders_the_load() {
         let mut history = UsageHistory::default();
         (0..UsageHistory::SAMPLES).for_each(|_| history.add(map.shards().map(usage).collect()));
         world.log(&history.revision(world.topology(), quantity).unwrap());
-        world.settle();
+        world.converge();
         let ratio = imbalance(&world, quantity, amount);
         assert!(ratio <= 1.2, "{quantity:?}: {ratio}, {heavy:?} of {:?}", world.topology());
         assert_eq!(history.revision(world.topology(), quantity), None);
@@ -127,7 +127,7 @@ fn the_preferred_zone_leads_while_it_can() {
     let mut world = grown(&[0, 0, 1, 1, 2, 2, NO_ZONE]);
     world.log(&Change::set_leader_zone(Zone::new("a").ok().as_ref()));
     let led = |world: &mut World| {
-        world.settle();
+        world.converge();
         let shards = world.topology().shards().shards();
         [2, 3].map(|id| shards.clone().filter(|it| world.leader(*it) == Some(NodeId(id))).count())
     };
@@ -154,11 +154,11 @@ fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
         let value = Some((1..=24).map(weigh).collect::<Vec<_>>().join(" "));
         world.log(&Change::SetSetting { name: Quantity::Bytes.setting().to_owned(), value });
         (0..6).for_each(|_| world.join(NO_ZONE));
-        world.settle();
+        world.converge();
         (0..5).for_each(|_| world.join(NO_ZONE));
         world.unreported = (small + 1..=24).map(ShardId).collect();
         let mut topology = world.topology().clone();
-        for step in world.settle() {
+        for step in world.converge() {
             let Step::Log(change) = step else { continue };
             let share = |node| -> u16 {
                 let held = topology.groups().skip(1).filter(|(_, it)| it.outcome().contains(node));
@@ -172,7 +172,7 @@ fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
             topology.apply(&change).unwrap();
         }
         world.unreported.clear();
-        world.settle();
+        world.converge();
         world.assert_as_wanted();
     }
 }
@@ -211,7 +211,7 @@ proptest! {
             world.log(&Change::SetSetting { name, value: value.clone() });
         }
         zones.into_iter().for_each(|zone| world.join(zone));
-        world.settle();
+        world.converge();
         world.assert_as_wanted();
     }
 }

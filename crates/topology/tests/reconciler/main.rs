@@ -74,7 +74,7 @@ fn happen(world: &mut World, event: &Event) {
 fn lives_through(mut world: World, events: &[Event]) -> World {
     events.iter().for_each(|event| happen(&mut world, event));
     world.resume_all();
-    world.settle();
+    world.converge();
     world.assert_as_wanted();
     world
 }
@@ -116,14 +116,14 @@ proptest! {
     ) {
         let mut world = World::new(shards, factor);
         (1..start).for_each(|_| world.join(9));
-        world.settle();
+        world.converge();
         (0..joining).for_each(|_| world.join(9));
         (0..draining).for_each(|which| world.put(which, NodeState::Draining));
         (0..dying).for_each(|which| world.die(which + draining));
         world.greet();
         let copies = world.copies_wanted();
         let groups = world.groups_to_change();
-        let steps = world.settle();
+        let steps = world.converge();
         world.assert_as_wanted();
         let count = |is: fn(&Step) -> bool| steps.iter().filter(|step| is(step)).count();
         let moves = count(|step| matches!(step, Step::Log(Change::BeginMove { .. })));
@@ -149,7 +149,7 @@ fn a_cluster_of_one_grows_to_nine_by_joining_alone() {
     let mut world = World::new(16, 3);
     for nodes in 2..=9 {
         world.join(9);
-        world.settle();
+        world.converge();
         world.assert_as_wanted();
         assert_eq!(world.topology().nodes().len(), nodes);
         assert!(world.leaders_spread() <= 1 || nodes == 2);
@@ -160,11 +160,11 @@ fn a_cluster_of_one_grows_to_nine_by_joining_alone() {
 fn three_nodes_are_replaced_one_by_one() {
     let mut world = World::new(8, 3);
     (0..5).for_each(|_| world.join(9));
-    world.settle();
+    world.converge();
     for node in 1..=3 {
         world.log(&Change::SetNodeState { node: NodeId(node), state: NodeState::Draining });
         world.log(&Change::note_leaving(NodeId(node)));
-        world.settle();
+        world.converge();
         world.assert_as_wanted();
         assert!(world.topology().node(NodeId(node)).is_none(), "it was emptied and removed");
     }
@@ -174,9 +174,9 @@ fn three_nodes_are_replaced_one_by_one() {
 fn a_dead_node_is_replaced_by_a_spare_one() {
     let mut world = World::new(8, 3);
     (0..3).for_each(|_| world.join(9));
-    world.settle();
+    world.converge();
     world.die(1);
-    world.settle();
+    world.converge();
     world.assert_as_wanted();
     assert!(world.topology().node(NodeId(2)).is_none());
     assert!(world.topology().groups().all(|(_, group)| group.voters.len() == 3));
@@ -186,11 +186,11 @@ fn a_dead_node_is_replaced_by_a_spare_one() {
 fn a_pinned_leader_leads() {
     let mut world = World::new(4, 3);
     (0..2).for_each(|_| world.join(9));
-    world.settle();
+    world.converge();
     for shard in 1..=4 {
         let leader = Some(NodeId(3));
         world.log(&Change::PinLeader { shard: ShardId(shard), leader });
     }
-    world.settle();
+    world.converge();
     assert!((1..=4).all(|shard| world.leader(ShardId(shard)) == Some(NodeId(3))));
 }

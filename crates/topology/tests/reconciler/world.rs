@@ -245,7 +245,7 @@ impl World {
     }
 
     /// Steps and time, until nothing is left to do; all the steps.
-    pub fn settle(&mut self) -> Vec<Step> {
+    pub fn converge(&mut self) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut quiet = 0;
         let bound = |world: &World| 100 + 40 * world.groups.len() * (world.lives.len() + 1);

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::damaged_store(bytes);
+    aryavarth::fuzzing::corrupt_store(bytes);
 });
