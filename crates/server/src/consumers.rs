@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
+use aryavarth_connections::notify::expired_keys;
 use aryavarth_data::Data;
 use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
@@ -15,7 +16,6 @@ use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;
 
 use super::jobs::Recipient;
-use crate::notify::expired_keys;
 use crate::server::Server;
 
 /// Interval at which the thread notices that a consumer has left, or that a leadership has ended.

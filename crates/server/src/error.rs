@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use aryavarth_acl::FileError;
 use aryavarth_cluster::NodeError;
+use aryavarth_connections::net::listener::ListenError;
+use aryavarth_connections::tls::TlsProblem;
 use aryavarth_data::databases::OpenError;
 use aryavarth_settings::{ConfigError, Place};
 
@@ -65,6 +67,18 @@ impl From<OpenError> for Error {
             OpenError::Cluster(error) => error.into(),
             OpenError::OldData(advice) => Error::OldData(advice.to_owned()),
         }
+    }
+}
+
+impl From<ListenError> for Error {
+    fn from(ListenError { address, source }: ListenError) -> Error {
+        Error::Listen { address: address.to_string(), source }
+    }
+}
+
+impl From<TlsProblem> for Error {
+    fn from(problem: TlsProblem) -> Error {
+        Error::Tls { path: problem.path, detail: problem.detail }
     }
 }
 

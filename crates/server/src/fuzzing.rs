@@ -23,6 +23,7 @@ use std::thread::JoinHandle;
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::Data;
 use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
 use aryavarth_settings::{Bytes, Config, Sources};
@@ -36,7 +37,6 @@ use self::script::{Script, random};
 pub use self::tunnel::tunnel;
 use crate::server::{LogState, Server};
 use crate::startup::{assemble, start_committer};
-use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// Small, so that inputs reach them.

@@ -7,17 +7,17 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_cluster::tasks;
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
+use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::stats::{Outcome, Unfinished};
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandResult, LONG_REPLY};
 use aryavarth_resp::{Protocol, Reply};
 use parking_lot::Mutex;
 
-use crate::clients::ClientId;
-use crate::net::{JobDone, Message, WorkerHandle};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
-use crate::session::{ReplyMode, Session};
-use crate::stats::{Outcome, Unfinished};
 
 /// Threads for jobs, so that a long job does not delay a short one.
 const THREADS: usize = 3;

@@ -6,15 +6,16 @@
 //!               └── replies ◀── write_path ─ batches ─▶ log: append, sync or replicate, apply
 //! ```
 //!
-//! This crate is the process. The keys are in the crate `data`, and the commands of the data types in
-//! `commands`. Begin with [`worker`] for connections, `dispatch` for the way of a request, [`server`] for the
+//! This crate is the process. The keys are in the crate `data`, the commands of the data types in
+//! `commands`, and sockets and sessions in `connections`.
+//!
+//! Begin with [`worker`] for the event loop, `dispatch` for the way of a request, [`server`] for the
 //! state that they share, and `startup` for start and shutdown. ARCHITECTURE.md has the order of the modules.
 
 #![allow(missing_docs, reason = "only our own binaries, tests and simulation use this crate")]
 
 mod admin;
 mod backup;
-pub mod clients;
 mod cluster_wide;
 pub mod command;
 mod consumers;
@@ -26,10 +27,6 @@ mod error;
 pub mod fuzzing;
 mod jobs;
 mod loading;
-pub mod logging;
-pub mod net;
-mod notify;
-mod os;
 mod proxy;
 mod psync;
 mod rdb_files;
@@ -39,13 +36,10 @@ pub mod run;
 mod scripting;
 mod sentinel;
 pub mod server;
-pub mod session;
 #[cfg(feature = "simulated-cluster")]
 #[doc(hidden)]
 pub mod simulation;
 mod startup;
-mod stats;
-mod tls;
 mod topology_settings;
 mod version;
 pub mod worker;
@@ -53,9 +47,6 @@ pub mod worker;
 pub use admin::{ask_addresses, ask_health};
 pub use command::rename_commands;
 pub use error::{Error, Result};
-pub use os::crashes::log_crashes;
-pub use os::panics::end_process_on_panic;
-pub use os::signals;
 pub use server::Server;
 pub use startup::{Running, start, start_node, start_on};
 pub use version::REDIS_VERSION;

@@ -4,9 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::staging::Staging;
 use parking_lot::Mutex;
-
-use crate::session::staging::Staging;
 
 /// What clients may do with the data during a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

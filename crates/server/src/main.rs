@@ -20,8 +20,11 @@ use aryavarth_exit::failure::{
     Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
 };
 use aryavarth_exit::logical_backup;
-use aryavarth_server::signals::Signal;
-use aryavarth_server::{Error, Running, Server, end_process_on_panic, logging, start_node};
+use aryavarth_os::crashes::log_crashes;
+use aryavarth_os::logging;
+use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_os::signals::{self, Signal};
+use aryavarth_server::{Error, Running, Server, start_node};
 use aryavarth_settings::{
     Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
 };
@@ -102,7 +105,7 @@ fn serve(
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
     let logging = logging::init(&config);
     end_process_on_panic(Exit::Panicked.code().into());
-    let started = aryavarth_server::log_crashes(&config).and_then(|()| watch_signals());
+    let started = log_crashes(&config).and_then(|()| watch_signals());
     let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     let running = start_node(config, sources, start).map_err(failure)?;
     running.server().set_logging(logging);
@@ -211,7 +214,7 @@ impl Started {
 fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();
     let (known, asked) = (Arc::clone(&started), OnceLock::<Instant>::new());
-    aryavarth_server::signals::watch(move |signal| {
+    signals::watch(move |signal| {
         let server = known.server.get().map(Weak::upgrade);
         let ends = signal == Signal::End;
         match server {

@@ -23,8 +23,18 @@ use std::sync::{Arc, OnceLock};
 use aryavarth::Durability;
 use aryavarth_acl::AclStore;
 use aryavarth_cluster::{Clustered, NodeError};
+use aryavarth_connections::clients::{Clients, Origin};
+use aryavarth_connections::net::Workers;
+use aryavarth_connections::notify::Notifier;
+use aryavarth_connections::session::{LoginState, Session};
+use aryavarth_connections::stats::Stats;
+use aryavarth_connections::stats::diagnostics::Diagnostics;
+use aryavarth_connections::tls::Tls;
 use aryavarth_data::error::{CommandError, READ_ONLY_REPLICA};
 use aryavarth_data::{Data, Sender};
+use aryavarth_os::logging::Logging;
+use aryavarth_os::service_manager::{Progress, notify};
+use aryavarth_os::signals::Signal;
 use aryavarth_resp::{Caller, Limits};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -33,16 +43,10 @@ use parking_lot::Mutex;
 
 use self::instance::Instance;
 use crate::backup::state::BackupProgress;
-use crate::clients::{Clients, Origin};
 use crate::cluster_wide::SharedState;
 use crate::consumers::Consumer;
 use crate::jobs::Jobs;
 use crate::loading::Loading;
-use crate::logging::Logging;
-use crate::net::Workers;
-use crate::notify::Notifier;
-use crate::os::service_manager::{Progress, notify};
-use crate::os::signals::Signal;
 use crate::proxy::relay::Relay;
 use crate::proxy::replicated::Replicated;
 use crate::psync::primary::state::Primary;
@@ -50,10 +54,6 @@ use crate::psync::replica::state::Replica;
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
 use crate::scripting::function_store::FunctionStore;
-use crate::session::{LoginState, Session};
-use crate::stats::Stats;
-use crate::stats::diagnostics::Diagnostics;
-use crate::tls::Tls;
 
 /// How writes reach the disk. A node of a cluster uses only the metrics.
 pub struct LogState {

@@ -16,6 +16,10 @@ use aryavarth_cluster::{
     AdminRequest, ClusterNode, ClusterOptions, Clustered, DataDir, LocalShards, NodeContext,
     NodeError, Start, Summary, Views, open_or_replace,
 };
+use aryavarth_connections::clients::Origin;
+pub use aryavarth_connections::net::ClientEnd;
+use aryavarth_connections::net::{Message, Socket, Wire};
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::{eviction, sweep};
 use aryavarth_replication::simulation::Host;
 use aryavarth_replication::{Group, Secret, Timing};
@@ -25,16 +29,12 @@ use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{DurabilityPolicy, SyncQueue};
 use tokio::sync::Notify;
 
-use crate::clients::Origin;
 use crate::command::registry;
 use crate::dispatch::node_host::ServerHost;
 use crate::error::{Error, Result};
-pub use crate::net::ClientEnd;
-use crate::net::{Message, Socket, Wire};
 use crate::server::Server;
 use crate::server::build::{Parts, build};
 use crate::startup::clustered::{complete_batches, create_write_queues};
-use crate::tls::{self, Tls};
 use crate::worker::serve_simulated;
 
 /// The parameters of a simulated server.

@@ -19,7 +19,12 @@ use aryavarth::{Durability, KvStore};
 use aryavarth_cluster::{
     ClusterOptions, DataDir, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
 };
+use aryavarth_connections::net::Message;
+use aryavarth_connections::net::listener::{Encryption, Listener};
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::{eviction, sweep};
+use aryavarth_os::process;
+use aryavarth_os::service_manager::{Progress, notify};
 use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
 use aryavarth_topology::{Mode, Sharding};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -34,17 +39,12 @@ use crate::cluster_wide;
 use crate::command::registry;
 use crate::consumers;
 use crate::error::{Error, Result};
-use crate::net::Message;
-use crate::net::listener::{Encryption, Listener};
-use crate::os::process;
-use crate::os::service_manager::{Progress, notify};
 use crate::psync::replica;
 use crate::rdb_files::{self, Found, LoadError, own_files, schedule};
 use crate::replacement;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
-use crate::tls::{self, Tls};
 use crate::worker::{self, Worker, prepare_workers};
 
 pub struct Running {

@@ -44,6 +44,9 @@ mod waits;
 #[cfg(test)]
 mod write_path_tests;
 
+use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
+use aryavarth_connections::net::listener::Listener;
+use aryavarth_connections::net::{ColdReads, Workers};
 #[cfg(feature = "simulation")]
 pub(crate) use manual::{IdleState, ManualWorker};
 #[cfg(feature = "simulated-cluster")]
@@ -69,9 +72,6 @@ use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
 use crate::error::{Error, Result};
-use crate::net::handle::{Message, Waker, WorkerHandle};
-use crate::net::listener::Listener;
-use crate::net::{ColdReads, Workers};
 use crate::run::Turn;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;

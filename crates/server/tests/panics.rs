@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use aryavarth::disk::OsDisk;
 use aryavarth::disk::sim::PanickingDisk;
 use aryavarth_cluster::Start;
-use aryavarth_server::{end_process_on_panic, logging, start_node, start_on};
+use aryavarth_os::logging;
+use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_server::{start_node, start_on};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_testkit::{TestServer, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
@@ -82,7 +84,7 @@ fn crashing_child() {
     }
     let mut config = Config::default();
     logging::open_log(config.logfile.insert("log".into())).unwrap();
-    aryavarth_server::log_crashes(&config).unwrap();
+    aryavarth_os::crashes::log_crashes(&config).unwrap();
     match std::env::var(CRASH).unwrap().as_str() {
         "SIGSEGV" => _ = std::thread::spawn(|| recurse(1)).join(),
         _ => _ = black_box(Vec::<u8>::with_capacity(1 << 60)),

@@ -6,8 +6,8 @@ pub const PATH: &str = "crates/xtask/src/rules.rs";
 pub const MAX_FILE_LINES: usize = 700;
 pub const MAX_FILES_WITH_METHODS: usize = 5;
 pub const MAX_CRATE_LINES: usize = 40_000;
-/// Crates with a limit of their own. That of the server only falls.
-pub const LONGER_CRATES: &[(&str, usize)] = &[("engine", 50_000), ("server", 45_600)];
+/// Crates with a limit of their own.
+pub const LONGER_CRATES: &[(&str, usize)] = &[("engine", 50_000)];
 
 /// Limits of a central struct. They only fall: state belongs to its feature, and a function takes
 /// what it needs.
@@ -22,8 +22,18 @@ pub struct Ceiling {
 
 pub const CEILINGS: &[Ceiling] = &[
     Ceiling { name: "Server", crates: &["server"], fields: 26, files: 95 },
-    Ceiling { name: "Data", crates: &["data", "commands", "server"], fields: 14, files: 54 },
-    Ceiling { name: "Turn", crates: &["data", "commands", "server"], fields: 13, files: 2 },
+    Ceiling {
+        name: "Data",
+        crates: &["data", "commands", "connections", "server"],
+        fields: 14,
+        files: 54,
+    },
+    Ceiling {
+        name: "Turn",
+        crates: &["data", "commands", "connections", "server"],
+        fields: 13,
+        files: 2,
+    },
     Ceiling { name: "Member", crates: &["cluster"], fields: 22, files: 18 },
 ];
 
@@ -36,18 +46,23 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("cli", "backup client engine exit resp settings topology values"),
     ("client", "resp topology"),
     ("commands", "acl data engine resp settings topology values"),
+    (
+        "connections",
+        "acl cluster data engine mio os replication resp settings topology values write-path",
+    ),
     ("data", "acl engine cluster replication resp settings topology values write-path"),
     ("exit", "engine"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
     ("object-storage", "backup object_store"),
+    ("os", "cluster settings"),
     ("raft", "engine topology"),
     ("replication", "engine raft tonic topology"),
     ("lua", "mlua resp"),
     (
         "server",
-        "acl backup client commands data engine exit mio cluster object-storage replication resp \
-         lua settings topology values write-path",
+        "acl backup client commands connections data engine exit mio cluster object-storage os \
+         replication resp lua settings topology values write-path",
     ),
     ("settings", "engine resp topology"),
     ("sim", "cluster engine replication server settings testkit topology values"),
@@ -61,7 +76,7 @@ pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tonic"
 
 /// Crates whose top-level modules have an order. The module with the name of the crate holds the
 /// state of all features, and may import them.
-pub const WITHOUT_CYCLES: &[&str] = &["server", "data", "commands"];
+pub const WITHOUT_CYCLES: &[&str] = &["server", "connections", "data", "commands"];
 
 /// What the code below some paths must not name. Tests may.
 pub struct Wall {

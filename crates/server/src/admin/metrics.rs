@@ -21,7 +21,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::stats::{CommandTotals, Stats};
+use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_data::Data;
+use aryavarth_os::process;
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::Database;
 use aryavarth_write_path::metrics::Histogram;
@@ -39,11 +42,8 @@ use super::health::Health;
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::command::server::info;
-use crate::os::process;
 use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
-use crate::stats::{CommandTotals, Stats};
-use crate::tls::expiry::Expiry;
 
 /// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {

@@ -3,7 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Clients;
+use aryavarth_connections::stats::Stats;
+use aryavarth_connections::tls::Tls;
+use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_data::Data;
+use aryavarth_os::process;
 use aryavarth_settings::LiveConfig;
 use aryavarth_write_path::metrics::Histogram;
 use serde_json::{Map, Value, json};
@@ -11,14 +16,9 @@ use serde_json::{Map, Value, json};
 use super::health::{Health, Trouble};
 use super::{ServerSlot, shards};
 use crate::backup::state::BackupProgress;
-use crate::clients::Clients;
 use crate::command::registry;
-use crate::os::process;
 use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
-use crate::stats::Stats;
-use crate::tls::Tls;
-use crate::tls::expiry::Expiry;
 
 /// Contains only the phase and the process while there is no server.
 pub fn object(slot: &ServerSlot) -> Value {

@@ -10,7 +10,7 @@
 
 mod history;
 mod led_shard;
-mod shard_dump;
+pub(crate) mod shard_dump;
 mod shipping;
 pub(crate) mod state;
 
@@ -25,7 +25,6 @@ use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::{Config, LiveConfig};
 
 use self::led_shard::LedShard;
-pub(crate) use self::shard_dump::Stopped;
 use self::shipping::write_logs;
 use crate::server::Server;
 

@@ -8,6 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use aryavarth_cluster::NoBackup;
+use aryavarth_connections::session::dump::{Next, ShardDump};
 use aryavarth_data::Data;
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
@@ -16,7 +17,6 @@ use aryavarth_write_path::{QueueId, QueueIds};
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
-use crate::session::dump::{Next, ShardDump};
 
 /// Bytes after which a part takes no further command.
 const PART: usize = 1 << 20;
@@ -39,38 +39,36 @@ impl From<io::Error> for Stopped {
     }
 }
 
-impl ShardDump {
-    /// Takes a snapshot with all acknowledged writes of the shard that owns `slot`. Blocks.
-    pub(crate) fn begin(server: &Server, slot: Slot, basis: Basis) -> Result<ShardDump, Stopped> {
-        let lead = || server.cluster.as_deref().map(|it| it.begin_backup(&server.data.store, slot));
-        let replica = lead().transpose()?;
-        let (shard, slots) =
-            replica.as_ref().map_or((ShardId(1), ALL_SLOTS), |it| (it.shard, it.slots.clone()));
-        let queue = QueueIds::only(QueueId::of(shard));
-        let (dump, time) = Dump::begin_on(server, queue, basis, || super::time_of_store(server))?;
-        // Only a leader is sure to apply no entry while its queue is locked.
-        if lead().transpose()?.map(|it| it.term) != replica.as_ref().map(|it| it.term) {
-            return Err(NoBackup::Leaderless(shard).into());
-        }
-        // After a power failure, the backup must not have changes that the store has lost.
-        server.data.store.sync().map_err(io::Error::other)?;
-        let ((sender, parts), own) = (sync_channel(1), slots.clone());
-        let thread = std::thread::Builder::new().name("aryavarth-dump".to_owned());
-        thread.spawn(move || sender.send(read(&dump, own, &sender)))?;
-        Ok(ShardDump { shard, slots, time, replica, parts })
+/// Takes a snapshot with all acknowledged writes of the shard that owns `slot`. Blocks.
+pub(crate) fn begin(server: &Server, slot: Slot, basis: Basis) -> Result<ShardDump, Stopped> {
+    let lead = || server.cluster.as_deref().map(|it| it.begin_backup(&server.data.store, slot));
+    let replica = lead().transpose()?;
+    let (shard, slots) =
+        replica.as_ref().map_or((ShardId(1), ALL_SLOTS), |it| (it.shard, it.slots.clone()));
+    let queue = QueueIds::only(QueueId::of(shard));
+    let (dump, time) = Dump::begin_on(server, queue, basis, || super::time_of_store(server))?;
+    // Only a leader is sure to apply no entry while its queue is locked.
+    if lead().transpose()?.map(|it| it.term) != replica.as_ref().map(|it| it.term) {
+        return Err(NoBackup::Leaderless(shard).into());
     }
+    // After a power failure, the backup must not have changes that the store has lost.
+    server.data.store.sync().map_err(io::Error::other)?;
+    let ((sender, parts), own) = (sync_channel(1), slots.clone());
+    let thread = std::thread::Builder::new().name("aryavarth-dump".to_owned());
+    thread.spawn(move || sender.send(read(&dump, own, &sender)))?;
+    Ok(ShardDump { shard, slots, time, replica, parts })
+}
 
-    /// Blocks. After an error, the parts so far are useless.
-    pub(crate) fn next(&self, data: &Data) -> Result<Next, Stopped> {
-        let next = match self.parts.recv_timeout(HEARTBEAT) {
-            Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
-            received => received.map_err(io::Error::other)??,
-        };
-        if let Some((cluster, replica)) = data.cluster.as_deref().zip(self.replica.as_ref()) {
-            cluster.check_backup(&data.store, replica)?;
-        }
-        Ok(next)
+/// Blocks. After an error, the parts so far are useless.
+pub(crate) fn next(dump: &ShardDump, data: &Data) -> Result<Next, Stopped> {
+    let next = match dump.parts.recv_timeout(HEARTBEAT) {
+        Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
+        received => received.map_err(io::Error::other)??,
+    };
+    if let Some((cluster, replica)) = data.cluster.as_deref().zip(dump.replica.as_ref()) {
+        cluster.check_backup(&data.store, replica)?;
     }
+    Ok(next)
 }
 
 /// Sends all parts, and returns the end.

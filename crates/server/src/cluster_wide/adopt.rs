@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use aryavarth_acl::{AclStore, Saved, Update};
+use aryavarth_connections::clients::{Clients, Origin};
+use aryavarth_connections::net::{Message, Workers};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::shared::{Entry, Shared};
 use aryavarth_topology::{Epoch, Topology};
 
 use super::{peer_port, redacted};
-use crate::clients::{Clients, Origin};
-use crate::net::{Message, Workers};
 use crate::server::Server;
 
 #[derive(Default)]

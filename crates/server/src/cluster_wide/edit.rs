@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::{AclStore, Login};
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::session::Session;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::SHARED_SETTING;
 use aryavarth_topology::shared::Shared;
 
 use super::revocation;
-use crate::clients::Client;
 use crate::server::Server;
-use crate::session::Session;
 use crate::topology_settings;
 
 /// Maximum size of all entries as JSON. Each change of the topology sends them to all nodes.

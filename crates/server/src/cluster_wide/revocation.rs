@@ -11,9 +11,9 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::Login;
+use aryavarth_connections::clients::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clients::Client;
 use crate::server::Server;
 
 /// The value of [`Client::own_rules`] for a user's line; `None` for a deleted user.

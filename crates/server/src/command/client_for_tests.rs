@@ -6,6 +6,10 @@ use std::sync::atomic::AtomicBool;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
+use aryavarth_connections::clients::{IdChoice, Origin};
+use aryavarth_connections::net::ColdReads;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::testing::RefusingLog;
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
@@ -13,12 +17,8 @@ use aryavarth_settings::{Config, Sources};
 use aryavarth_write_path::{Log, QueueId, Routing, TouchedQueues, WriteQueues};
 
 use super::registry;
-use crate::clients::Origin;
-use crate::net::ColdReads;
 use crate::run::{ServerContext, Turn};
-use crate::session::Session;
 use crate::startup::assemble;
-use crate::tls::{self, Tls};
 
 pub struct Client<'s> {
     turn: Turn<'s>,
@@ -65,7 +65,7 @@ pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap().write_queues =
         WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]);
     let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
-    let client = server.clients.add(Origin::File("peer".into()), 0, 0);
+    let client = server.clients.add_as(IdChoice::default(), Origin::File("peer".into()), 0, 0);
     let session = Session::new(client, server.acl.default_login());
     let turn = Turn::new(&server, 0, session.sender, &cold_reads, &touched);
     test(&mut Client { turn, session }, &log.refuses);

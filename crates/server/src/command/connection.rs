@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use aryavarth_acl::spec::{Special, arg};
 use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::{LoginState, ReplyMode};
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
@@ -23,7 +24,6 @@ use aryavarth_values::integer;
 
 use crate::command::{Command, Registered};
 use crate::run::{ServerContext, transaction};
-use crate::session::{LoginState, ReplyMode};
 use crate::version::REDIS_VERSION;
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -13,17 +13,17 @@ use std::sync::atomic::Ordering;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Channels, arg};
 use aryavarth_commands::help;
+use aryavarth_connections::clients::{Kind, Publication};
+use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Command as Request, Protocol, Reply};
 use aryavarth_values::glob::Pattern;
 
-use crate::clients::{Kind, Publication};
 use crate::command::{Command, Registered};
 use crate::psync::replica::sentinels;
 use crate::run::ServerContext;
-use crate::session::Session;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe)

@@ -2,6 +2,7 @@
 //! [`crate::run::transaction`] runs them.
 
 use aryavarth_acl::spec::arg;
+use aryavarth_connections::session::Transaction;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
@@ -9,7 +10,6 @@ use super::registry::QUEUED_RESOLVER;
 use crate::command::Command;
 use crate::run::ServerContext;
 use crate::run::transaction::{self, forget_watched};
-use crate::session::Transaction;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)

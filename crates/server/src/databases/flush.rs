@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use aryavarth_connections::notify::Notifier;
 use aryavarth_data::Data;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::all_keys::{Led, remove_all};
 use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
 
-use crate::notify::Notifier;
 use crate::server::Server;
 
 /// Removes all keys of these databases. Not for workers.

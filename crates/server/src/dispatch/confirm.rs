@@ -4,6 +4,8 @@
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Clustered;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_data::Data;
 use aryavarth_data::error::LOST;
 use aryavarth_settings::Reads;
@@ -12,8 +14,6 @@ use aryavarth_write_path::QueueId;
 use super::evaluate::Wait;
 use super::route::{Route, RoutedRequest, wait};
 use crate::jobs::Job;
-use crate::session::Session;
-use crate::session::waiting::{Leading, NeededLeadership};
 
 /// Whether the reply of a command may be sent.
 pub(crate) enum Confirmed {

@@ -13,6 +13,10 @@ use std::time::Duration;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::clock;
+use aryavarth_connections::net::{MAX_FETCHES, Output};
+use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
+use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::stats::{Kind, Outcome};
 use aryavarth_data::Sender;
 use aryavarth_data::error::{
     CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY,
@@ -29,13 +33,9 @@ use super::permit::takes_memory;
 use super::route::{Route, RoutedRequest};
 use crate::command::lookup::resolve;
 use crate::command::{Registered, pubsub};
-use crate::net::{MAX_FETCHES, Output};
 use crate::run::{After, ServerContext, Turn, timing};
 use crate::scripting::running::{Kind as ScriptKind, busy};
 use crate::server::Server;
-use crate::session::waiting::{Leading, NeededLeadership};
-use crate::session::{ReplyMode, Session};
-use crate::stats::{Kind, Outcome};
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Authority;
+use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_data::ReadFrom;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::Wait;
 use super::route::{POLL_INTERVAL, Route, RoutedRequest, wait};
-use crate::session::waiting::NeededLeadership;
 
 impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.

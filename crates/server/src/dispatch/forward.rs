@@ -14,12 +14,12 @@ use std::time::Duration;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Slots;
+use aryavarth_connections::clients::Client;
 use aryavarth_resp::{Args, Command as Words};
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::{Flow, Wait};
 use super::route::RoutedRequest;
-use crate::clients::Client;
 use crate::command::Registered;
 use crate::proxy::scatter::{Joining, Part, gather};
 use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};

@@ -1,13 +1,13 @@
 //! Decides whether a request waits for a [write lock](Locks) before its worker evaluates it.
 
 use aryavarth_acl::spec::Special;
+use aryavarth_connections::session::Session;
 use aryavarth_data::handles::work::moves_at_once;
 use aryavarth_resp::Args;
 use aryavarth_write_path::Locks;
 
 use crate::command::Registered;
 use crate::run::transaction::is_long;
-use crate::session::Session;
 
 /// Whether a request has to wait for one of the locks that are held.
 #[cold]

@@ -6,6 +6,8 @@ use std::time::Duration;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Attempt, LogContext};
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::{LoginState, ReplyMode, Session, Transaction};
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -15,9 +17,7 @@ use aryavarth_values::integer;
 use super::evaluate::Flow;
 use crate::command::connection::credentials;
 use crate::command::{Registered, registry};
-use crate::net::Output;
 use crate::run::{Turn, denial, transaction};
-use crate::session::{LoginState, ReplyMode, Session, Transaction};
 
 impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.

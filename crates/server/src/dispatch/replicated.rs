@@ -14,6 +14,9 @@
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::{Clustered, clock};
+use aryavarth_connections::net::tunnel::Owner;
+use aryavarth_connections::session::handover::Handover;
+use aryavarth_connections::session::{Session, Tie};
 use aryavarth_data::error::CommandError;
 use aryavarth_data::{Data, ReadFrom};
 use aryavarth_replication::Timeout;
@@ -25,12 +28,9 @@ use super::route::{KeyLocation, POLL_INTERVAL, Route, wait};
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::command::connection::is_wrong_login;
-use crate::net::tunnel::Owner;
 use crate::proxy::replicated::{Replicated, SHARD};
 use crate::scripting::Scripting;
 use crate::server::Server;
-use crate::session::handover::Handover;
-use crate::session::{Session, Tie};
 
 /// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);

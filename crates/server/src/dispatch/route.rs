@@ -15,6 +15,8 @@ use std::time::Duration;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_cluster::{Authority, clock, reserved};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::scope::Scope;
@@ -33,8 +35,6 @@ use crate::command::cluster::without_cluster;
 use crate::proxy::scatter::Part;
 use crate::run::Turn;
 use crate::server::Server;
-use crate::session::Session;
-use crate::session::waiting::{Leading, NeededLeadership};
 
 /// How long a command waits for its shard to have a leader.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);

@@ -12,6 +12,10 @@ use std::time::Duration;
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_acl::LogContext;
 use aryavarth_cluster::clock;
+use aryavarth_connections::net::{JobDone, Message, has_peer_left};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::key_wait::{KeyWait, WaitingSession};
+use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_data::error::{CommandError, LONG_REPLY};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
@@ -21,11 +25,7 @@ use aryavarth_values::types::ValueType;
 use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};
 
 use crate::command::{Registered, registry};
-use crate::net::{JobDone, Message, has_peer_left};
 use crate::run::{After, ServerContext, Turn, denial};
-use crate::session::Session;
-use crate::session::key_wait::{KeyWait, WaitingSession};
-use crate::session::waiting::NeededLeadership;
 
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::net::tunnel::{Link, Owner};
+use aryavarth_connections::session::handover::Handover;
 use futures_util::FutureExt;
-
-use crate::clients::ClientId;
-use crate::net::tunnel::{Link, Owner};
-use crate::session::handover::Handover;
 
 /// Receives messages that 0xFE separates, and echoes the data of each tunnel. Returns the number of
 /// sessions.

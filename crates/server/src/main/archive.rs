@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use aryavarth_backup::{Archive, Directory, Error, History, Plan, Result, Timestamp, Until, serve};
 use aryavarth_exit::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
-use aryavarth_server::end_process_on_panic;
+use aryavarth_os::panics::end_process_on_panic;
 use aryavarth_server::restore::restore;
 use aryavarth_settings::is_url;
 use serde_json::{Value, json};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use aryavarth_cluster::retry_later;
+use aryavarth_connections::clients::{Origin, UnblockReply};
+use aryavarth_connections::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
 
 use super::peer_replies;
 use super::requests::{RECALL, Received, decode};
-use crate::clients::{Origin, UnblockReply};
-use crate::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
 use crate::server::Server;
 
 /// Executes requests that another node forwarded, on the least busy worker. Returns nothing if that

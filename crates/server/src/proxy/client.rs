@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::{CLIENT_REQUESTS, Member, NodeError, Peers, reason_to_retry};
+use aryavarth_connections::net::PeerReplies;
 use aryavarth_replication::{Error, Timeout};
 use aryavarth_resp::Protocol;
 use aryavarth_topology::{Database, NodeId, ShardId};
@@ -22,7 +23,6 @@ use super::answer::answer_peer_requests;
 use super::peer_replies;
 use super::replies::{last_reply, with_reason};
 use super::requests::{ForwardedRequests, Harm, RECALL, encode};
-use crate::net::PeerReplies;
 use crate::server::Server;
 
 /// How long to look for a leader.

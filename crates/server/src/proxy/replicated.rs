@@ -22,15 +22,15 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_cluster::{Authority, Clustered, LocalShards, Views, clock};
+use aryavarth_connections::net::tunnel::Owner;
+use aryavarth_connections::net::{Message, WorkerHandle};
+use aryavarth_connections::session::Session;
 use aryavarth_replication::{Role, Timeout, Timing};
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;
 
 pub(crate) use self::from_followers::accept_link;
 use self::to_leader::ToLeader;
-use crate::net::tunnel::Owner;
-use crate::net::{Message, WorkerHandle};
-use crate::session::Session;
 
 /// The shard with all keys.
 pub(crate) const SHARD: ShardId = ShardId(1);

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use aryavarth_connections::net::Workers;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_values::rdb::{self, Entry, Item};
 
 use super::own_connection::{OwnConnection, connect_to_self};
-use crate::net::Workers;
 use crate::server::Server;
 
 /// Number of bytes of commands that are sent before their replies are read.

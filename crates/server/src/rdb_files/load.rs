@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_cluster::clock;
+use aryavarth_os::process::usable_memory;
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_values::append_only::{Commands, CommandsError};
@@ -21,7 +22,6 @@ use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
 
 use super::applier::{Applier, command_for};
 use super::found::Found;
-use crate::os::process::memory_for_input;
 use crate::server::Server;
 
 /// Number of batches on their way.
@@ -262,4 +262,9 @@ impl Loader<'_> {
             tracing::info!(percent, file = %self.path.display(), "loading the data of Redis");
         }
     }
+}
+
+/// Maximum memory for one value, command or transaction of a file or a source, in bytes.
+pub(crate) fn memory_for_input() -> u64 {
+    aryavarth_data::memory::memory_for_input(usable_memory())
 }

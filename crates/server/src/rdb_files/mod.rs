@@ -30,7 +30,7 @@ mod transfer;
 pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
 pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Found, find};
-pub(crate) use load::{LoadError, load};
+pub(crate) use load::{LoadError, load, memory_for_input};
 pub(crate) use own_connection::{OwnConnection, connect_to_self};
 pub(crate) use save::{AtShutdown, Content, save};
 pub(crate) use store_copy::remove_store_copy;

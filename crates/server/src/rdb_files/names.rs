@@ -8,11 +8,11 @@
 use std::path::{Component, Path, PathBuf};
 
 use aryavarth::SEGMENTS;
+use aryavarth_connections::clients::Origin;
 use aryavarth_data::error::CommandError;
 use aryavarth_settings::{Config, HANDOVER, SetError};
 
 use super::{divergence, found, own_files, store_copy};
-use crate::clients::Origin;
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";

@@ -5,12 +5,11 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 
 use aryavarth_client::Connection;
+use aryavarth_connections::clients::Origin;
+use aryavarth_connections::net::Workers;
+use aryavarth_connections::net::handle::Message;
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_topology::Database;
-
-use crate::clients::Origin;
-use crate::net::Workers;
-use crate::net::handle::Message;
-use crate::net::socket::Socket;
 
 /// Sends commands that need no permission, and waits for their replies.
 pub type OwnConnection = Connection<UnixStream>;

@@ -21,13 +21,13 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::{SEGMENTS, Sequence};
 use aryavarth_cluster::clock;
+use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, HANDOVER, Switch};
 use aryavarth_topology::Mode;
 
 use super::divergence;
 use super::found::sync_directory;
 use super::save::dump_path;
-use crate::os::files::create_private;
 
 pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \

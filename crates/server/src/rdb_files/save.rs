@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
@@ -23,7 +24,6 @@ use aryavarth_values::rdb::Format;
 use super::dump::Dump;
 use super::found::sync_directory;
 use super::own_files::{self, Header, Lineage};
-use crate::os::files::create_private;
 use crate::server::Server;
 
 /// What an RDB file has.

@@ -4,10 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
+use aryavarth_connections::stats::Outcome;
 use aryavarth_data::{Data, bookkeeping};
 use parking_lot::{Condvar, Mutex};
-
-use crate::stats::Outcome;
 
 /// Another checkpoint is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

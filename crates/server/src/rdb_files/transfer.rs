@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::net::{Message, Transfer};
 
 use super::dump::Dump;
 use super::save::{Content, format};
-use crate::clients::Client;
-use crate::net::{Message, Transfer};
 use crate::server::Server;
 
 /// Length of a piece in bytes.

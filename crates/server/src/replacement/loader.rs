@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::{Flags, KeyFlags};
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, cmd};
 use aryavarth_topology::Database;
@@ -17,7 +18,6 @@ use crate::proxy::replay;
 use crate::rdb_files::{Applier, Refused};
 use crate::scripting::functions::MAX_BYTES;
 use crate::server::Server;
-use crate::session::staging::Staging;
 
 pub(crate) struct Loader<'s> {
     server: &'s Arc<Server>,

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_cluster::Clustered;
+use aryavarth_connections::clients::UnblockReply;
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 pub(super) use aryavarth_topology::replacement::Phase;
@@ -16,10 +18,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ENDED;
-use crate::clients::UnblockReply;
 use crate::loading::{Access, Loading};
 use crate::server::Server;
-use crate::session::staging::Staging;
 use crate::topology_settings;
 
 /// The setting of the topology with the id of the last committed replacement.

@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::Clustered;
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{LiveConfig, Switch};
@@ -36,7 +37,6 @@ use self::mark::{Mark, Phase};
 use crate::loading::Loading;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
-use crate::session::staging::Staging;
 
 /// Interval between checks of the mark.
 const TICK: Duration = Duration::from_millis(5);

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::CommandResult;
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::Reachability;
@@ -17,7 +18,6 @@ use super::{TICK, await_propagation, step};
 use crate::proxy::replicated::SHARD;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
-use crate::session::staging::Staging;
 
 /// Interval between checks while no data is replaced.
 const IDLE_TICK: Duration = Duration::from_millis(100);

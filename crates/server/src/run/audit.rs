@@ -1,11 +1,11 @@
 //! Logs which client has changed settings, users or the topology, and with which outcome.
 
+use aryavarth_connections::stats::Outcome;
+use aryavarth_connections::stats::event_log::Change;
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
 use crate::run::{After, ServerContext};
-use crate::stats::Outcome;
-use crate::stats::event_log::Change;
 
 /// All of them have the flag `admin`.
 const AUDITED: &[&str] = &[

@@ -3,6 +3,7 @@
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::copies::{OVERHEAD, own_copies};
@@ -11,7 +12,6 @@ use aryavarth_resp::{Args, Reply, is_one_reply};
 
 use super::{Entry, audit, long_commands, observers};
 use crate::run::{Handler, ServerContext};
-use crate::session::ReplyMode;
 
 /// Bytes that an ordinary command adds to a batch besides its arguments: a small collection, or a chunk.
 const SMALL_WRITE: usize = 16 << 10;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::spec::Spec;
+use aryavarth_connections::session::Session;
 use aryavarth_data::Context;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
@@ -15,7 +16,6 @@ use aryavarth_write_path::{QueueId, State};
 use super::Turn;
 use crate::jobs::Job;
 use crate::server::Server;
-use crate::session::Session;
 
 /// The function of a command that needs more than keys.
 pub type ServerHandler = fn(&mut ServerContext<'_, '_>, Args<'_>, &mut Reply<'_>) -> CommandResult;

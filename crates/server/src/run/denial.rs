@@ -3,10 +3,9 @@
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::Session;
 use aryavarth_data::error::CommandError;
 use aryavarth_resp::Args;
-
-use crate::session::Session;
 
 /// Checks the permissions for a queued or waiting command, or for a command of a script. The user may have
 /// been changed or deleted since the request arrived.

@@ -13,6 +13,9 @@ use aryavarth::{Snapshot, Term, WriteBatch};
 use aryavarth_acl::Login;
 use aryavarth_acl::spec::Spec;
 use aryavarth_cluster::Clustered;
+use aryavarth_connections::clients::{Client, Publication, Receiver, TrackingMode};
+use aryavarth_connections::net::ColdReads;
+use aryavarth_connections::session::Session;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
@@ -26,11 +29,8 @@ use aryavarth_write_path::{
 };
 use parking_lot::Mutex;
 
-use crate::clients::{Client, Publication, Receiver, TrackingMode};
-use crate::net::ColdReads;
 use crate::run::{Handler, ServerContext, Turn};
 use crate::server::Server;
-use crate::session::Session;
 
 /// Number of attempts to lock the records of a shard, and the delay between them.
 const LOCK_ATTEMPTS: u32 = 1000;

@@ -4,11 +4,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
+use aryavarth_connections::clients::Client;
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::{META_GROUP, ShardId};
 use aryavarth_write_path::{BatchId, QueueId};
 
-use crate::clients::Client;
 use crate::run::ServerContext;
 use crate::server::Server;
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use aryavarth::{EntryRef, Snapshot, WriteBatch};
 use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY, LOST};
 use aryavarth_data::handles::context::Mode;
@@ -29,7 +30,6 @@ use super::observers;
 use crate::jobs::Job;
 use crate::run::{After, ServerContext};
 use crate::server::Server;
-use crate::session::ReplyMode;
 
 /// Maximum number of keys whose large collections a command looks up. With more, it keeps the elements of
 /// all deleted collections from removal.

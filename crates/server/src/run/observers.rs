@@ -2,10 +2,10 @@
 //! `CLIENT TRACKING` remembers the keys that it reads. A sample of all commands shows the busiest keys.
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_connections::notify::monitors::Caller;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::Args;
 
-use crate::notify::monitors::Caller;
 use crate::run::ServerContext;
 
 /// Maximum number of keys of one command that are counted.

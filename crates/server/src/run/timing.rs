@@ -11,15 +11,15 @@ use std::time::Duration;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::clock;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::stats::diagnostics::slow_command;
+use aryavarth_connections::stats::latency::slow_words;
+use aryavarth_connections::stats::{Awaited, Kind, Outcome, Unfinished};
 use aryavarth_data::Sender;
 use aryavarth_resp::Args;
 
-use crate::net::Output;
 use crate::run::Turn;
-use crate::session::{ReplyMode, Session};
-use crate::stats::diagnostics::slow_command;
-use crate::stats::latency::slow_words;
-use crate::stats::{Awaited, Kind, Outcome, Unfinished};
 
 /// Whether a command reads or writes data; `None` if neither, as `PING`.
 pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {

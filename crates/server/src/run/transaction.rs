@@ -18,6 +18,8 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
+use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
+use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
@@ -32,8 +34,6 @@ use super::{Entry, Resolver, denial};
 use crate::run::{After, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
-use crate::session::watched_keys::{Watched, WatchedKeys};
-use crate::session::{Session, Transaction};
 
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Publication;
+use aryavarth_connections::net::{ColdReads, WorkerHandle};
+use aryavarth_connections::stats::WorkerStats;
 use aryavarth_data::Sender;
 use aryavarth_data::handles::access::{DataAccess, ReadClock};
 use aryavarth_data::memory::Charge;
 use aryavarth_write_path::TouchedQueues;
 
-use crate::clients::Publication;
-use crate::net::{ColdReads, WorkerHandle};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
-use crate::stats::WorkerStats;
 
 pub struct Turn<'s> {
     pub(crate) server: &'s Arc<Server>,

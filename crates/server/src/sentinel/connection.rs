@@ -8,11 +8,11 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_resp::{Caller, Decoded, Decoder, Limits, Protocol, Reply};
 
 use super::events::Event;
 use super::session::{After, Environment, Session};
-use crate::net::socket::Socket;
 
 /// Maximum length of a request, in bytes.
 const MAX_REQUEST: usize = 16 << 10;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::net::listener::Listener;
 use aryavarth_settings::Config;
 use mio::{Events, Poll, Token, Waker};
 
@@ -22,7 +23,6 @@ use super::failover::Failovers;
 use super::overview::Overview;
 use super::queries::Queries;
 use super::session::{Environment, Session};
-use crate::net::listener::Listener;
 use crate::server::Server;
 
 /// The longest delay of an event.

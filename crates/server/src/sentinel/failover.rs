@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use aryavarth_acl::{Login, PasswordDigest};
 use aryavarth_cluster::{AdminRequest, ClusterNode, Member, tasks};
+use aryavarth_connections::stats::Outcome;
+use aryavarth_connections::stats::event_log::Change;
 use aryavarth_topology::{Database, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::command::registry;
 use crate::proxy::replicated::SHARD;
 use crate::server::Server;
-use crate::stats::Outcome;
-use crate::stats::event_log::Change;
 
 /// How long to try: a follower may be catching up, or the meta group changing its leader.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use aryavarth_acl::FailedLogins;
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{ClusterId, NodeId, NodeName};
 
@@ -14,7 +15,6 @@ use super::events::Announcer;
 use super::overview::{Health, Instance, Overview};
 use super::queries::Queries;
 use super::session::{Environment, Session};
-use crate::net::socket::Socket;
 
 /// Sends the bytes in pieces, with a failover after each. Returns all replies and events.
 pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {

@@ -37,12 +37,12 @@ mod tests;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use aryavarth_connections::net::listener::{Encryption, Listener};
 use aryavarth_settings::Config;
 use mio::Waker;
 
 use self::event_loop::EventLoop;
 use crate::error::{Error, Result};
-use crate::net::listener::{Encryption, Listener};
 use crate::server::Server;
 
 /// The thread of the Sentinel port. It stops when this is dropped.

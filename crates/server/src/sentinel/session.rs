@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::{Attempt, DelayedError, FailedLogins, PasswordDigest};
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::stats::event_log::Change;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::events::Event;
 use super::failover::{Failovers, Pending};
 use super::queries::Queries;
 use super::subscriptions::{By, Subscriptions};
-use crate::clients::ClientId;
-use crate::stats::event_log::Change;
 use crate::version::REDIS_VERSION;
 
 /// Maximum length of a client's name, and of its words in an error.

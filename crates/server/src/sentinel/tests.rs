@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aryavarth_acl::FailedLogins;
 use aryavarth_cluster::{Authority, ClusterView, SentinelAddresses};
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{
@@ -20,7 +21,6 @@ use super::events::{Announcer, Channel, Event};
 use super::overview::{Health, Instance, Overview};
 use super::queries::Queries;
 use super::session::{After, Environment, Session};
-use crate::net::socket::Socket;
 
 const SHARD: ShardId = ShardId(1);
 

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use aryavarth_cluster::Clustered;
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::net::{Message, Workers};
+use aryavarth_connections::notify::Notifier;
 use aryavarth_data::Host;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 use aryavarth_write_path::QueueId;
 
-use crate::clients::ClientId;
 use crate::loading::Loading;
-use crate::net::{Message, Workers};
-use crate::notify::Notifier;
 use crate::psync::replica::state::Replica;
 use crate::topology_settings;
 

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use aryavarth_connections::clients::Kind;
+use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
+use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_write_path::{QueueGuard, WatchFlag};
 
 use super::Server;
-use crate::clients::Kind;
-use crate::session::watched_keys::{Watched, WatchedKeys};
-use crate::session::{Session, Transaction};
 
 /// Number of keys, subscriptions or commands that a worker removes itself.
 const AT_ONCE: usize = 500;

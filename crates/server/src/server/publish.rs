@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use aryavarth::Term;
+use aryavarth_connections::clients::Publication;
 use aryavarth_data::scope::Scope;
 use aryavarth_topology::ShardId;
 
 use super::Server;
-use crate::clients::Publication;
 
 impl Server {
     /// Sends a message to its subscribers on all nodes and replicas.

@@ -6,10 +6,10 @@
 //! ```
 
 use aryavarth_acl::{AclStore, Saved};
+use aryavarth_connections::clients::ClientId;
 use aryavarth_settings::{Config, Place, UserLine, warn_if_public};
 
 use super::Server;
-use crate::clients::ClientId;
 use crate::error::{Error, Result};
 
 impl Server {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use aryavarth_cluster::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
+use aryavarth_connections::net::Workers;
 use aryavarth_data::Data;
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
@@ -14,7 +15,6 @@ use aryavarth_write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, Write
 use tokio::runtime::Runtime;
 
 use crate::dispatch::node_host::ServerHost;
-use crate::net::Workers;
 use crate::server::Server;
 
 /// A clustered server that is being started.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock, tasks};
+use aryavarth_connections::stats::Stats;
 use aryavarth_data::Data;
 
 use crate::proxy::recall_waiting;
 use crate::server::Server;
-use crate::stats::Stats;
 
 /// Time without a request after which all clients have moved, and the maximum time to wait for
 /// that.

@@ -6,6 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::Login;
+use aryavarth_connections::clients::{ClientId, IdChoice, Origin};
+use aryavarth_connections::net::handle::{Message, WorkerHandle};
+use aryavarth_connections::net::listener::Listener;
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::net::tunnel::{Owner, Tunnel};
+use aryavarth_connections::session::handover::Handover;
+use aryavarth_connections::session::{Session, Tie};
 use aryavarth_data::ReadFrom;
 use aryavarth_resp::Reply;
 use aryavarth_settings::ReplicaReads;
@@ -14,13 +21,6 @@ use mio::{Registry, Token};
 use super::FIRST_LISTENER;
 use super::connection::Connection;
 use super::connections::Connections;
-use crate::clients::{ClientId, IdChoice, Origin};
-use crate::net::handle::{Message, WorkerHandle};
-use crate::net::listener::Listener;
-use crate::net::socket::Socket;
-use crate::net::tunnel::{Owner, Tunnel};
-use crate::session::handover::Handover;
-use crate::session::{Session, Tie};
 
 /// Maximum number of connections accepted at once.
 const ACCEPTED_AT_ONCE: usize = 256;

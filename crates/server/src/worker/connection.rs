@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_connections::clients::{Client, Origin};
+use aryavarth_connections::net::socket::{ShortRead, Socket};
+use aryavarth_connections::net::{Next, Output};
+use aryavarth_connections::session::{LoginState, Session};
 use aryavarth_data::Sender;
 use aryavarth_resp::Decoder;
 use aryavarth_settings::{Hot, OutputLimit};
 
 use super::deliver::{HeldInvalidations, HeldMessages};
 use super::ready::RecentTurns;
-use crate::clients::{Client, Origin};
-use crate::net::socket::{ShortRead, Socket};
-use crate::net::{Next, Output};
-use crate::session::{LoginState, Session};
 
 /// Bytes read at once while a large request comes in.
 const LARGE_READ: usize = 1 << 20;

@@ -6,6 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::{ClientId, Clients};
+use aryavarth_connections::net::WorkerHandle;
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::session::key_wait::KeyWait;
 use mio::Poll;
 use mio::event::Event;
 use slab::Slab;
@@ -14,11 +18,7 @@ use super::STEP;
 use super::connection::{BlockedOn, Connection};
 use super::ready::Ready;
 use super::requests::pause_above;
-use crate::clients::{ClientId, Clients};
-use crate::net::WorkerHandle;
-use crate::net::socket::Socket;
 use crate::server::Server;
-use crate::session::key_wait::KeyWait;
 
 /// Bytes of unsent messages above which a connection does not wait for the end of the round.
 pub(super) const SENT_EARLY: usize = 64 << 10;

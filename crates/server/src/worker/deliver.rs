@@ -8,6 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::message::Content;
+use aryavarth_connections::clients::{Clients, Delivery, Kind};
+use aryavarth_connections::net::Output;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
@@ -15,9 +18,6 @@ use super::STEP;
 use super::connection::{BlockedOn, Connection};
 use super::connections::{Connections, SENT_EARLY, note_output_limit};
 use super::requests::MAX_UNSENT;
-use crate::clients::message::Content;
-use crate::clients::{Clients, Delivery, Kind};
-use crate::net::Output;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which
 /// can take a millisecond for each.

@@ -15,8 +15,9 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_connections::net::Message;
+
 use super::connections::Connections;
-use crate::net::Message;
 
 impl Connections {
     /// Updates the memory of a connection. Evicts clients if the total grew beyond the limit.

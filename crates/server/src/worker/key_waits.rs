@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::{ClientId, UnblockReply};
+use aryavarth_connections::net::handle::JobDone;
+use aryavarth_connections::session::key_wait::KeyWait;
 use aryavarth_data::Sender;
 use aryavarth_resp::{Command as Request, Reply};
 use aryavarth_write_path::QueueId;
 
 use super::connection::BlockedOn;
 use super::{STEP, Worker};
-use crate::clients::{ClientId, UnblockReply};
 use crate::dispatch::has_lost_keys;
-use crate::net::handle::JobDone;
 use crate::run::Turn;
-use crate::session::key_wait::KeyWait;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or replaces its data";

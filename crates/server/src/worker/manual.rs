@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Origin;
+use aryavarth_connections::net::socket::Socket;
 use mio::Events;
 use mio::net::UnixStream as Watched;
 
 use super::connection::BlockedOn;
 use super::{Worker, prepare_workers};
-use crate::clients::Origin;
 use crate::error::{Error, Result};
-use crate::net::socket::Socket;
 use crate::server::Server;
 
 /// Time after which a busy connection counts as hanging.

@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::{Origin, UnblockReply};
+use aryavarth_connections::net::handle::{JobDone, Message};
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::session::ReplyMode;
+use aryavarth_connections::stats::{Awaited, Unfinished};
 use aryavarth_data::error::WRONG_LENGTH;
 use aryavarth_resp::{Reply, is_one_reply};
 
 use super::deliver::release_messages;
 use super::{STEP, Worker};
-use crate::clients::{Origin, UnblockReply};
-use crate::net::handle::{JobDone, Message};
-use crate::net::socket::Socket;
-use crate::session::ReplyMode;
-use crate::stats::{Awaited, Unfinished};
 
 impl Worker {
     /// Handles messages for about a [`STEP`].

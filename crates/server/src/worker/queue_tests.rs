@@ -11,6 +11,8 @@ use std::time::Duration;
 use aryavarth::KvStore;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
+use aryavarth_connections::stats::Kind;
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::ShardId;
@@ -21,8 +23,6 @@ use aryavarth_write_path::{
 
 use crate::server::Server;
 use crate::startup::assemble;
-use crate::stats::Kind;
-use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// How long a batch stays in flight.

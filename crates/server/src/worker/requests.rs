@@ -1,5 +1,6 @@
 //! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
 
+use aryavarth_connections::session::LoginState;
 use aryavarth_data::handles::prefetch;
 use aryavarth_resp::{Ahead, Args, Caller, Reply};
 use aryavarth_settings::LiveConfig;
@@ -8,7 +9,6 @@ use super::connection::{BlockedOn, Connection};
 use crate::command::registry;
 use crate::dispatch::{Flow, Wait};
 use crate::run::Turn;
-use crate::session::LoginState;
 
 /// Bytes of replies and published messages of a connection after which the worker continues with others.
 const REPLIED_AT_ONCE: usize = 1 << 20;

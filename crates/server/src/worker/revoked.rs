@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_connections::session::{LoginState, Session};
 use aryavarth_data::Sender;
 
 use super::connection::BlockedOn;
 use super::connections::Connections;
 use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
 use crate::command::registry;
-use crate::session::{LoginState, Session};
 
 impl Connections {
     pub(super) fn close_revoked(&mut self) {

@@ -4,14 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_connections::net::handle::{Waker, WorkerHandle};
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_replication::simulation::Host;
 use mio::Poll;
 use tokio::sync::Notify;
 
 use super::Worker;
 use super::connection::BlockedOn;
-use crate::net::handle::{Waker, WorkerHandle};
-use crate::net::socket::Socket;
 use crate::server::Server;
 
 /// One in this many rounds begins late, as a thread may be descheduled.

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::AclStore;
 use aryavarth_cluster::{Authority, clock};
+use aryavarth_connections::clients::{Kind, Subscription};
+use aryavarth_connections::notify::Notifier;
 use aryavarth_data::Data;
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
@@ -14,9 +16,7 @@ use aryavarth_topology::Slot;
 use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
-use crate::clients::{Kind, Subscription};
 use crate::command::pubsub::confirm;
-use crate::notify::Notifier;
 
 /// Maximum number of subscriptions that are checked between two looks at the clock.
 const AT_ONCE: usize = 64;

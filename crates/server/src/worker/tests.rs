@@ -7,13 +7,13 @@ use std::sync::Mutex;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
+use aryavarth_connections::net::Message;
+use aryavarth_connections::net::listener::Encryption;
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_settings::{Config, Sources};
 
 use super::*;
-use crate::net::Message;
-use crate::net::listener::Encryption;
 use crate::startup::assemble;
-use crate::tls::{self, Tls};
 
 fn server() -> Arc<Server> {
     let mut config = Config::default();

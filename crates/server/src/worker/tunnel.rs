@@ -1,7 +1,8 @@
 //! The connection of a follower whose client is served by the leader: the worker only copies bytes.
 
+use aryavarth_connections::net::tunnel::Tunnel;
+
 use super::connection::{Arrived, BlockedOn, Connection};
-use crate::net::tunnel::Tunnel;
 
 impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use aryavarth_connections::stats::diagnostics::Diagnostics;
+use aryavarth_connections::stats::{Kind, Stats};
+
 use super::connection::Connection;
-use crate::stats::diagnostics::Diagnostics;
-use crate::stats::{Kind, Stats};
 
 impl Connection {
     /// Notes the waits that are over, as the replies may be sent `now`.

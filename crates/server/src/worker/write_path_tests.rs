@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
 use aryavarth_cluster::Start;
+use aryavarth_connections::tls::{self, Tls};
 use aryavarth_replication::Chain;
 use aryavarth_settings::{Config, Sources};
 use aryavarth_write_path::{
@@ -24,7 +25,6 @@ use proptest::sample::select;
 
 use crate::server::Server;
 use crate::startup::assemble;
-use crate::tls::{self, Tls};
 use crate::worker::ManualWorker;
 
 /// `K` stands for a key and `V` for a value.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use aryavarth_cluster::Start;
-use aryavarth_server::clients::ClientId;
+use aryavarth_connections::clients::ClientId;
 use aryavarth_server::{Server, start_node};
 use aryavarth_settings::Sources;
 use aryavarth_testkit::{TestServer, eventually, free_port};

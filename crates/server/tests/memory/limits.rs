@@ -1,8 +1,8 @@
 //! What is counted is also limited: attacks on a server with `maxmemory-clients`.
 
+use aryavarth_connections::net::Message;
+use aryavarth_connections::net::PeerRequests;
 use aryavarth_resp::{Command, Protocol, Value, cmd};
-use aryavarth_server::net::Message;
-use aryavarth_server::net::PeerRequests;
 use aryavarth_testkit::eventually;
 use aryavarth_topology::{Database, NodeId};
 

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_server::signals::Signal;
+use aryavarth_os::signals::Signal;
 use aryavarth_testkit::eventually;
 use redis::{ClientTlsConfig, Commands, TlsCertificates};
 use rustls::version::{TLS12, TLS13};

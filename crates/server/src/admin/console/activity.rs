@@ -9,6 +9,9 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::AclStore;
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::{Client, Clients};
+use aryavarth_connections::stats::diagnostics::Diagnostics;
+use aryavarth_connections::stats::latency::SlowCommand;
 use aryavarth_settings::LiveConfig;
 use axum::Extension;
 use axum::extract::State;
@@ -18,9 +21,6 @@ use super::Console;
 use super::access::Access;
 use super::browser::Browser;
 use super::json::{self, Answer, Json};
-use crate::clients::{Client, Clients};
-use crate::stats::diagnostics::Diagnostics;
-use crate::stats::latency::SlowCommand;
 
 const MAX_SLOW_COMMANDS: usize = 128;
 const MAX_CLIENTS: usize = 200;

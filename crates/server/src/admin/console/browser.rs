@@ -6,6 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use aryavarth_connections::clients::Origin;
 use aryavarth_settings::ConsoleReach;
 use axum::Extension;
 use axum::extract::{Request, State};
@@ -15,7 +16,6 @@ use axum::response::Response;
 
 use super::Console;
 use super::json::Refusal;
-use crate::clients::Origin;
 
 const TOKEN: &str = "x-console-token";
 /// Headers by which proxies name the client.

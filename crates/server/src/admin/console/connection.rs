@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_acl::Login;
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::net::{Message, WorkerHandle, Workers};
 use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
@@ -14,8 +16,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::browser::Browser;
 use super::json::Refusal;
-use crate::net::socket::Socket;
-use crate::net::{Message, WorkerHandle, Workers};
 use crate::server::Server;
 
 /// Maximum bytes of all replies to a request.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
+use aryavarth_connections::stats::{Kind, Stats};
 use aryavarth_data::Data;
+use aryavarth_os::process;
 use aryavarth_write_path::metrics::BUCKETS;
 use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::Console;
 use super::json::{self, Json};
-use crate::os::process;
-use crate::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
-use crate::stats::{Kind, Stats};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks whether the server has started.

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use aryavarth_connections::stats::{Kind, Stats};
 use prometheus_client::encoding::NoLabelSet;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
 use super::{NANOSECONDS, Page};
-use crate::stats::{Kind, Stats};
 
 pub(super) fn of_waits(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     let mut family = page.describe(

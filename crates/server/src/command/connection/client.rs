@@ -17,6 +17,9 @@ use aryavarth_acl::spec::arg;
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::one_of;
+use aryavarth_connections::clients::pause::Paused;
+use aryavarth_connections::clients::{Client, ClientId, UnblockReply};
+use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
@@ -24,11 +27,8 @@ use aryavarth_values::integer;
 
 use self::kill::kill;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
-use crate::clients::pause::Paused;
-use crate::clients::{Client, ClientId, UnblockReply};
 use crate::command::{Command, registry};
 use crate::run::ServerContext;
-use crate::session::ReplyMode;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS).docs(
     "Shows and controls connections",

@@ -13,16 +13,17 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::NoBackup;
+use aryavarth_connections::session::dump::{Next, SharedDump};
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
-use crate::backup::{Stopped, settings_of_data};
+use crate::backup::settings_of_data;
+use crate::backup::shard_dump::{self, Stopped};
 use crate::command::Command;
 use crate::rdb_files::Basis;
 use crate::replacement;
 use crate::run::ServerContext;
-use crate::session::dump::{Next, ShardDump, SharedDump};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
     .arity(-2)
@@ -89,7 +90,7 @@ fn begin(
     let written = cx.data().propose_gathered();
     cx.offload(reply, move |server, reply| {
         server.data.await_all(&written)?;
-        let dump = ShardDump::begin(server, slot, basis).map_err(|why| match why {
+        let dump = shard_dump::begin(server, slot, basis).map_err(|why| match why {
             Stopped::Shard(NoBackup::Elsewhere(address)) => {
                 CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
             }
@@ -112,7 +113,7 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
     let shared = cx.session.dump.clone().ok_or(NONE)?;
     cx.offload(reply, move |server, reply| {
         let dump = shared.lock().take().ok_or(NONE)?;
-        match dump.next(&server.data).map_err(stopped)? {
+        match shard_dump::next(&dump, &server.data).map_err(stopped)? {
             Next::Commands(commands) => {
                 reply.array(2 * commands.len());
                 for (database, command) in commands {

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
+use aryavarth_connections::stats::CommandTotals;
+use aryavarth_connections::stats::latency::Series;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
@@ -13,8 +15,6 @@ use aryavarth_write_path::metrics::BUCKETS;
 
 use crate::command::{Command, Registered, registry};
 use crate::run::ServerContext;
-use crate::stats::CommandTotals;
-use crate::stats::latency::Series;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("latency", SUBCOMMANDS).docs(
     "Shows recorded delays",

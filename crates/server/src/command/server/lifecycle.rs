@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::NotWhole;
+use aryavarth_connections::stats::Outcome;
 use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
@@ -17,7 +18,6 @@ use crate::command::Command;
 use crate::rdb_files::state::{Busy, FinalSave};
 use crate::rdb_files::{self, AtShutdown, names};
 use crate::run::ServerContext;
-use crate::stats::Outcome;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
@@ -247,8 +247,9 @@ fn shutdown(
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_connections::stats::Outcome;
+
     use crate::rdb_files::state::Checkpoints;
-    use crate::stats::Outcome;
 
     #[test]
     fn one_checkpoint_at_a_time() {

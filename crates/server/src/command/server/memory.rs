@@ -7,10 +7,10 @@ use aryavarth_commands::help;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
 use aryavarth_data::handles::stored_size::stored_size;
+use aryavarth_os::{process, system};
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
-use crate::os::{process, system};
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("memory", SUBCOMMANDS).docs(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::staging::{Parts, Staging};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::{Data, Sender};
 use aryavarth_resp::{Args, Reply};
@@ -15,7 +16,6 @@ use crate::command::Command;
 use crate::replacement::{self, Loader, step};
 use crate::run::ServerContext;
 use crate::server::Server;
-use crate::session::staging::{Parts, Staging};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
     .arity(-2)

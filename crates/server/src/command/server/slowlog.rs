@@ -2,13 +2,13 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
+use aryavarth_connections::stats::latency::SlowCommand;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
 
 use crate::command::Command;
 use crate::run::ServerContext;
-use crate::stats::latency::SlowCommand;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("slowlog", SUBCOMMANDS).docs(
     "Shows the commands that ran or waited for long",

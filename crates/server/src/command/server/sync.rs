@@ -12,6 +12,7 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
@@ -23,7 +24,6 @@ use crate::psync::replica::LinkState;
 use crate::rdb_files::{self, Content};
 use crate::run::ServerContext;
 use crate::server::build::random_id;
-use crate::session::ReplyMode;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)

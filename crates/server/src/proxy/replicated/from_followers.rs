@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::tasks;
+use aryavarth_connections::net::tunnel::Link;
+use aryavarth_connections::net::{Message, WorkerHandle};
 use aryavarth_replication::{Messages, Timing};
 
 use super::{pipe, wake};
-use crate::net::tunnel::Link;
-use crate::net::{Message, WorkerHandle};
 use crate::server::Server;
 
 /// Serves the link of a follower, and returns the messages for it. `None` unless this node leads a

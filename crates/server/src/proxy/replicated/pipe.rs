@@ -5,12 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_connections::net::tunnel::{Link, Received};
 use aryavarth_replication::{Messages, Timeout, Timing};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
-
-use crate::net::tunnel::{Link, Received};
 
 /// Time without frames after which a heartbeat is sent.
 const HEARTBEAT: Duration = Duration::from_millis(200);

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_cluster::{Member, clock, tasks};
+use aryavarth_connections::net::WorkerHandle;
+use aryavarth_connections::net::tunnel::Link;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
 use super::pipe::{self, LINK_TIMEOUT};
 use super::{Leadership, wake};
-use crate::net::WorkerHandle;
-use crate::net::tunnel::Link;
 use crate::server::Server;
 
 /// Delay before the next attempt to open a link.

@@ -25,13 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::net::Transfer;
+use aryavarth_connections::session::Announced;
 
-use crate::clients::Client;
-use crate::net::Transfer;
 use crate::psync::primary::feed::Progress;
 use crate::rdb_files::{Dump, Pieces, start_transfer};
 use crate::server::Server;
-use crate::session::Announced;
 
 /// Interval at which the threads notice that a replica has left, or that the server stops.
 const TICK: Duration = Duration::from_millis(100);

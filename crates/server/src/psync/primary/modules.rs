@@ -5,10 +5,9 @@
 
 use std::io::{self, Write};
 
+use aryavarth_connections::session::Announced;
 use aryavarth_settings::{Config, Switch};
 use aryavarth_values::{integer, rdb};
-
-use crate::session::Announced;
 
 /// Number of bytes that are kept of the start of a word or a line.
 const KEPT: usize = 32;

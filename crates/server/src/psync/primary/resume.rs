@@ -3,6 +3,8 @@
 
 use std::io::{self, Write};
 
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::session::Announced;
 use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::error::{CommandResult, LOST};
 use aryavarth_resp::cmd;
@@ -14,10 +16,8 @@ use super::Request;
 use super::feed::Phase;
 use super::modules::{self, Checked, Scanner};
 use super::snapshot::Counter;
-use crate::clients::Client;
 use crate::rdb_files::Pieces;
 use crate::server::Server;
-use crate::session::Announced;
 
 /// Answers `+CONTINUE`, and sends what the replica and the backlog both lack. Returns the offset of the replica;
 /// `None` if it needs a snapshot.

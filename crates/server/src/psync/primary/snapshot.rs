@@ -4,17 +4,17 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::session::Announced;
 use aryavarth_data::Data;
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_values::rdb::Format;
 
 use super::modules;
-use crate::clients::Client;
 use crate::psync::primary::feed::Phase;
 use crate::psync::primary::state::Primary;
 use crate::rdb_files::{Dump, Pieces, Survey};
 use crate::server::build::random_id;
-use crate::session::Announced;
 
 /// Time between two signs of life while a snapshot is measured.
 const HEARTBEAT: Duration = Duration::from_secs(1);

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::net::{JobDone, Message};
+use aryavarth_connections::notify::expired_keys;
 use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
-use crate::net::{JobDone, Message};
-use crate::notify::expired_keys;
 use crate::psync::primary::feed::Wait;
 use crate::server::Server;
 

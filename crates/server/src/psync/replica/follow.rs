@@ -19,9 +19,8 @@ use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Link};
 use super::round::Round;
 use super::{LinkState, Master, cluster_mark, snapshot};
-use crate::os::process::memory_for_input;
 use crate::proxy::replay::{self, Duty};
-use crate::rdb_files::{Applier, Refused};
+use crate::rdb_files::{Applier, Refused, memory_for_input};
 use crate::server::Server;
 
 /// Time between two attempts to connect.

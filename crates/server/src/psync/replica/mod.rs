@@ -31,10 +31,10 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use aryavarth::Term;
+use aryavarth_connections::clients::UnblockReply;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
 
-use crate::clients::UnblockReply;
 use crate::psync::replica::state::Replica;
 pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
 use crate::replacement;

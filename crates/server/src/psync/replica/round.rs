@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::staging::Staging;
 use parking_lot::Mutex;
 
 use super::discovery::{Discovery, Masters};
@@ -19,7 +20,6 @@ use super::follow::{Failure, Follower, PAUSE};
 use super::{Following, Master, cluster_mark, expiry};
 use crate::replacement;
 use crate::server::Server;
-use crate::session::staging::Staging;
 
 /// Longest time between two rounds after the data was refused. It begins with [`PAUSE`] and doubles.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);

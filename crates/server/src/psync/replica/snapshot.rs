@@ -5,17 +5,16 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_client::RdbLength;
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::CommandError;
 use aryavarth_topology::Database;
 use aryavarth_values::rdb::{Item, RdbReader};
 
 use super::follow::{Failure, check, check_flush};
 use super::link::{Conversation, Input};
-use crate::os::process::memory_for_input;
-use crate::rdb_files::{Refused, command_for};
+use crate::rdb_files::{Refused, command_for, memory_for_input};
 use crate::replacement::Loader;
 use crate::server::Server;
-use crate::session::staging::Staging;
 
 /// Stages a snapshot. Returns the database in which the master's stream continues.
 ///

@@ -11,6 +11,10 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_connections::clients::Publication;
+use aryavarth_connections::session::Transaction;
+use aryavarth_connections::session::loan::Loan;
+use aryavarth_connections::session::watched_keys::WatchedKeys;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
@@ -19,15 +23,11 @@ use aryavarth_resp::Reply;
 use aryavarth_write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
 
 use super::are_unchanged;
-use crate::clients::Publication;
 use crate::run::detached::{Detached, publish_after_commit};
 use crate::run::script::ENDING;
 use crate::run::{Resolver, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
-use crate::session::Transaction;
-use crate::session::loan::Loan;
-use crate::session::watched_keys::WatchedKeys;
 
 struct LongTransaction {
     detached: Detached,

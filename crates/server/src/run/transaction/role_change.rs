@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::Spec;
+use aryavarth_connections::session::Transaction;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::Reply;
@@ -19,7 +20,6 @@ use crate::psync::replica::{Source, sentinels};
 use crate::run::detached::Detached;
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
-use crate::session::Transaction;
 
 fn changes_role(spec: &Spec) -> bool {
     matches!(spec.full_name, "replicaof" | "slaveof")

@@ -10,6 +10,7 @@ use std::time::Duration;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::Transaction;
 use aryavarth_data::error::CommandResult;
 use aryavarth_resp::Reply;
 
@@ -17,7 +18,6 @@ use super::{long, run_while};
 use crate::run::undo::UndoPoint;
 use crate::run::{Resolver, ServerContext};
 use crate::scripting::running::Allowance;
-use crate::session::Transaction;
 
 /// Time after which a transaction of many short scripts moves.
 const TIME_ON_WORKER: Duration = Duration::from_millis(50);

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use aryavarth_cluster::clock;
 use aryavarth_commands::counts::parse_positive;
+use aryavarth_connections::clients::{Client, ClientId, Origin};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
 
 use super::{Kind, present};
-use crate::clients::{Client, ClientId, Origin};
 use crate::run::ServerContext;
 
 /// Whether the calling client is killed, too, if it matches.

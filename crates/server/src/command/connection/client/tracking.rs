@@ -6,11 +6,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_connections::clients::{Caching, Client, ClientId, TrackingMode};
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
 use super::is_on;
-use crate::clients::{Caching, Client, ClientId, TrackingMode};
 use crate::run::ServerContext;
 
 /// Memory of a prefix in addition to its bytes.

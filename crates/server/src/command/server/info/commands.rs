@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aryavarth_connections::clients::Kind;
+use aryavarth_connections::stats::{CommandTotals, Stats};
 use aryavarth_settings::Switch;
 
 use super::Page;
 use super::process::percentile;
-use crate::clients::Kind;
 use crate::command::registry;
 use crate::server::Server;
-use crate::stats::{CommandTotals, Stats};
 
 /// `# Stats`
 pub(super) fn stats(page: &mut Page, server: &Server) {

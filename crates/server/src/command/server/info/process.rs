@@ -1,10 +1,10 @@
 //! `INFO`: the process, its clients, its memory and its CPU time.
 
 use aryavarth_cluster::clock;
+use aryavarth_os::{process, system};
 use aryavarth_write_path::metrics;
 
 use super::{Page, human};
-use crate::os::{process, system};
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
 
@@ -63,10 +63,11 @@ fn listener(address: &str) -> String {
 /// `# Clients`
 pub(super) fn clients(page: &mut Page, server: &Server) {
     let all = server.clients.all();
-    let most = |of: fn(&crate::clients::Client) -> &std::sync::atomic::AtomicUsize| {
-        let load = |client| of(client).load(std::sync::atomic::Ordering::Relaxed);
-        all.iter().map(|client| load(&**client)).max().unwrap_or(0)
-    };
+    let most =
+        |of: fn(&aryavarth_connections::clients::Client) -> &std::sync::atomic::AtomicUsize| {
+            let load = |client| of(client).load(std::sync::atomic::Ordering::Relaxed);
+            all.iter().map(|client| load(&**client)).max().unwrap_or(0)
+        };
     page.heading("Clients");
     page.line("connected_clients", server.clients.count());
     page.line("cluster_connections", 0);

@@ -9,7 +9,7 @@
 //!    ssm
 //! ```
 
-use crate::stats::latency::Series;
+use aryavarth_connections::stats::latency::Series;
 
 /// Lines of the columns.
 const HEIGHT: u64 = 4;
@@ -64,8 +64,9 @@ fn ago(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_connections::stats::latency::Sample;
+
     use super::*;
-    use crate::stats::latency::Sample;
 
     #[test]
     fn columns_are_as_high_as_delays_are_long() {

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
+use aryavarth_connections::clients::ClientId;
 use aryavarth_data::changes::backlog::Backlog;
 use aryavarth_data::changes::spans::Span;
 use aryavarth_data::changes::{records, translate};
@@ -37,7 +38,6 @@ use parking_lot::{Condvar, Mutex};
 
 pub(crate) use self::progress::{Phase, Progress, Wait};
 use self::stored::Stored;
-use crate::clients::ClientId;
 
 /// Maximum number of replicas. Each has a thread.
 const MAX_REPLICAS: usize = 32;

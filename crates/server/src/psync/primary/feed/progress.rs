@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::Client;
 use aryavarth_values::rdb::Format;
 use aryavarth_write_path::BatchId;
 
 use super::{Feed, History, MAX_LAG};
-use crate::clients::Client;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
@@ -43,7 +43,7 @@ pub(crate) struct Progress {
     pub host: Option<Box<str>>,
     /// The port on which it listens; 0 if it has announced none.
     pub port: u16,
-    /// See [`Announced::format`](crate::session::Announced::format).
+    /// See [`Announced::format`](aryavarth_connections::session::Announced::format).
     pub(super) format: Option<Format>,
     pub phase: Phase,
     /// The offset up to which its thread has taken the stream.

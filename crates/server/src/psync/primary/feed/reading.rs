@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::ClientId;
 use aryavarth_resp::cmd;
 
 use super::{Feed, History, MAX_REPLICAS, Phase, Progress};
-use crate::clients::ClientId;
 
 impl Feed {
     /// Admits a replica. Returns `false` if there are too many.

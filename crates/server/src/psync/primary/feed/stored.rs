@@ -6,6 +6,7 @@
 //!   offset that a replica can name.
 
 use aryavarth::WriteBatch;
+use aryavarth_connections::clients::ClientId;
 use aryavarth_data::Data;
 use aryavarth_data::changes::backlog::Backlog;
 use aryavarth_data::changes::spans::{Cursor, Span};
@@ -16,7 +17,6 @@ use aryavarth_write_path::{Note, QueueId, Signal, State};
 use parking_lot::MutexGuard;
 
 use super::{Feed, History, Phase, packed};
-use crate::clients::ClientId;
 
 #[derive(Default)]
 pub(super) struct Stored {

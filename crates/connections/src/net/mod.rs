@@ -1,0 +1,35 @@
+//! What workers and the rest of the server share about connections: sockets, TLS, replies that
+//! wait, and the inboxes of workers.
+//!
+//! ```text
+//!  listener ─ accept ─▶ the worker with the fewest connections ─▶ socket
+//!  job, publisher, other node ─ message ─▶ handle: inbox, waker ─▶ worker
+//!  command ─ reply ─▶ output: held until its batch has completed ─▶ socket
+//! ```
+
+mod cold_reads;
+pub mod handle;
+pub mod listener;
+mod output;
+mod peer_requests;
+#[cfg(test)]
+mod queue_tests;
+mod shared_parts;
+pub mod socket;
+mod tls_socket;
+mod transfer;
+pub mod tunnel;
+mod waits;
+#[cfg(feature = "simulated-cluster")]
+mod wire;
+pub(crate) mod workers;
+
+pub use cold_reads::{ColdReads, MAX_FETCHES};
+pub use handle::{JobDone, Message, WorkerHandle};
+pub use output::Output;
+pub use peer_requests::{PeerReplies, PeerRequests};
+pub use socket::has_peer_left;
+pub use transfer::{Next, Transfer};
+pub use workers::Workers;
+#[cfg(feature = "simulated-cluster")]
+pub use {socket::Socket, wire::ClientEnd, wire::Wire};

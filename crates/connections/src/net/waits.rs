@@ -1,0 +1,150 @@
+//! The requests of a connection whose clients wait for a reply, so that the wait can be measured.
+//!
+//! Requests that were read together and depend on the same batch wait equally long, so they are
+//! counted together: a pipeline costs one entry, not one for each request.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aryavarth_resp::OwnedRequest;
+
+use crate::stats::{Awaited, Kind};
+
+/// Maximum number of writes of a connection that are kept for `SLOWLOG` until they are committed.
+const MAX_KEPT: usize = 128;
+
+/// Requests that were read together and that wait for the same region of the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answered {
+    /// The number of regions that must be released before the replies may be sent.
+    due: u64,
+    /// When the requests were read, by the monotonic clock.
+    pub read_at: Duration,
+    /// Number of requests that read.
+    pub reads: u32,
+    /// Number of requests that may write.
+    pub writes: u32,
+}
+
+/// A write that `SLOWLOG` shows if its client waits for too long.
+#[derive(Debug)]
+pub struct KeptWrite {
+    due: u64,
+    /// When it was read, by the monotonic clock.
+    pub read_at: Duration,
+    /// Its words, as `SLOWLOG` shows them.
+    pub words: OwnedRequest,
+}
+
+/// The requests whose clients wait, oldest first.
+#[derive(Debug, Default)]
+pub struct Waits {
+    requests: VecDeque<Answered>,
+    writes: VecDeque<KeptWrite>,
+}
+
+impl Waits {
+    /// Adds a request whose reply may be sent after `due` regions were released.
+    #[inline]
+    pub fn add(&mut self, Awaited { kind, read_at }: Awaited, due: u64) {
+        let (reads, writes) = match kind {
+            Kind::Read => (1, 0),
+            Kind::Write => (0, 1),
+        };
+        match self.requests.back_mut() {
+            Some(last) if last.due == due && last.read_at == read_at => {
+                last.reads += reads;
+                last.writes += writes;
+            }
+            _ => self.requests.push_back(Answered { due, read_at, reads, writes }),
+        }
+    }
+
+    /// Keeps the words of a write. Of the writes that wait together, only the first is kept, and those whose
+    /// evaluation was slow.
+    pub fn keep(
+        &mut self,
+        read_at: Duration,
+        due: u64,
+        was_slow: bool,
+        words: impl FnOnce() -> OwnedRequest,
+    ) {
+        let is_with = |last: &KeptWrite| last.due == due && last.read_at == read_at;
+        let is_first = !self.writes.back().is_some_and(is_with);
+        if (is_first || was_slow) && self.writes.len() < MAX_KEPT {
+            self.writes.push_back(KeptWrite { due, read_at, words: words() });
+        }
+    }
+
+    /// The next requests whose replies may be sent, now that `released` regions were released.
+    #[inline]
+    pub fn next_answered(&mut self, released: u64) -> Option<Answered> {
+        let is_due = self.requests.front()?.due <= released;
+        if is_due { self.requests.pop_front() } else { None }
+    }
+
+    /// The next of the writes that were kept, likewise.
+    #[inline]
+    pub fn next_write(&mut self, released: u64) -> Option<KeptWrite> {
+        let is_due = self.writes.front()?.due <= released;
+        if is_due { self.writes.pop_front() } else { None }
+    }
+
+    /// Bytes of memory that it takes.
+    #[inline]
+    pub fn memory(&self) -> usize {
+        let words: usize = self.writes.iter().map(|write| write.words.memory()).sum();
+        self.requests.capacity() * size_of::<Answered>()
+            + self.writes.capacity() * size_of::<KeptWrite>()
+            + words
+    }
+
+    /// Frees the memory of a client that has become silent.
+    pub fn shrink(&mut self) {
+        if self.requests.is_empty() && self.writes.is_empty() {
+            *self = Waits::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MILLI: Duration = Duration::from_millis(1);
+
+    fn request(kind: Kind, read_at: Duration) -> Awaited {
+        Awaited { kind, read_at }
+    }
+
+    #[test]
+    fn requests_that_wait_together_are_one_entry() {
+        let mut waits = Waits::default();
+        for kind in [Kind::Write, Kind::Read, Kind::Write] {
+            waits.add(request(kind, MILLI), 1);
+        }
+        waits.add(request(Kind::Read, 2 * MILLI), 1);
+        waits.add(request(Kind::Write, 2 * MILLI), 2);
+        assert_eq!(waits.next_answered(0), None);
+        let first = waits.next_answered(1).unwrap();
+        assert_eq!((first.read_at, first.reads, first.writes), (MILLI, 1, 2));
+        let second = waits.next_answered(1).unwrap();
+        assert_eq!((second.read_at, second.reads, second.writes), (2 * MILLI, 1, 0));
+        assert_eq!(waits.next_answered(1), None);
+        assert_eq!(waits.next_answered(2).unwrap().writes, 1);
+    }
+
+    #[test]
+    fn the_first_write_is_kept_and_each_slow_one() {
+        let mut waits = Waits::default();
+        let words = |word: &'static str| move || OwnedRequest::of([word.as_bytes()]);
+        waits.keep(MILLI, 1, false, words("first"));
+        waits.keep(MILLI, 1, false, words("fast"));
+        waits.keep(MILLI, 1, true, words("slow"));
+        assert!(waits.next_write(0).is_none());
+        let kept: Vec<Vec<u8>> = std::iter::from_fn(|| waits.next_write(1))
+            .map(|write| write.words.args()[0].to_vec())
+            .collect();
+        assert_eq!(kept, [b"first".to_vec(), b"slow".to_vec()]);
+    }
+}

@@ -1,0 +1,346 @@
+//! Statistics of commands: recorded by each worker alone, added up on demand.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth_acl::spec::CommandId;
+use aryavarth_data::Lookups;
+use aryavarth_topology::Database;
+use aryavarth_write_path::metrics::Histogram;
+use parking_lot::Mutex;
+
+pub mod busy_keys;
+pub mod diagnostics;
+pub mod event_log;
+pub mod latency;
+mod rates;
+mod redact;
+mod waits;
+
+pub use rates::Rates;
+use rates::Sampler;
+pub use redact::redacted;
+pub use waits::{Awaited, Kind};
+
+use busy_keys::{BusyKey, KeyCounters};
+use latency::SlowCommand;
+
+/// Maximum number of distinct error codes. A server has fewer, so more of them are made up by
+/// clients.
+const MAX_CODES: usize = 128;
+
+#[derive(Debug, Default)]
+pub struct CommandStats {
+    /// Durations in nanoseconds.
+    pub nanos: Histogram,
+    /// Runs that answered with an error.
+    pub failed: AtomicU64,
+    /// Requests that were not run.
+    pub rejected: AtomicU64,
+}
+
+impl CommandStats {
+    /// Records a run. Only its worker may call this.
+    #[inline]
+    pub fn ran(&self, took: Duration, outcome: Outcome) {
+        self.nanos.record_unshared(took.as_nanos() as u64);
+        if outcome == Outcome::Failed {
+            self.failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub fn reject(&self) {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug)]
+pub struct WorkerStats {
+    commands: Vec<CommandStats>,
+    /// How long clients waited for replies to reads, in nanoseconds.
+    reads: Histogram,
+    /// The same for writes.
+    writes: Histogram,
+    unknown: AtomicU64,
+    errors: Mutex<BTreeMap<String, u64>>,
+    ran: AtomicU64,
+    pub lookups: Lookups,
+    received: AtomicU64,
+    sent: AtomicU64,
+    denied_logins: AtomicU64,
+    keys: Mutex<KeyCounters>,
+}
+
+/// Statistics of a command, to be recorded after its job.
+#[derive(Debug)]
+pub struct Unfinished {
+    pub command: CommandId,
+    /// When the command began, by the monotonic clock.
+    pub began: Duration,
+    /// The request, if a client waits for its reply.
+    pub awaited: Option<Awaited>,
+    /// The result so far.
+    pub outcome: Outcome,
+    /// The entry for `SLOWLOG`, if the command may appear there.
+    pub slow: Option<SlowCommand>,
+}
+
+/// Totals of all commands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Commands that ran.
+    pub commands: u64,
+    /// Keys that reads found.
+    pub hits: u64,
+    /// Keys that reads did not find.
+    pub misses: u64,
+    /// Bytes that came from clients.
+    pub received: u64,
+    /// Bytes that were sent to clients.
+    pub sent: u64,
+    /// Logins that were refused.
+    pub denied_logins: u64,
+}
+
+/// Success or failure, for statistics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Succeeded,
+    Failed,
+}
+
+impl<T, E> From<&Result<T, E>> for Outcome {
+    fn from(result: &Result<T, E>) -> Outcome {
+        if result.is_ok() { Outcome::Succeeded } else { Outcome::Failed }
+    }
+}
+
+/// Adds to a counter. Only one thread may use this function on a counter.
+#[inline]
+fn add_unshared(number: &AtomicU64, more: u64) {
+    number.store(number.load(Ordering::Relaxed) + more, Ordering::Relaxed);
+}
+
+impl WorkerStats {
+    /// `commands` is how many commands there are.
+    fn new(commands: usize) -> WorkerStats {
+        WorkerStats {
+            commands: (0..commands).map(|_| CommandStats::default()).collect(),
+            reads: Histogram::default(),
+            writes: Histogram::default(),
+            unknown: AtomicU64::new(0),
+            errors: Mutex::default(),
+            ran: AtomicU64::new(0),
+            lookups: Lookups::default(),
+            received: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            denied_logins: AtomicU64::new(0),
+            keys: Mutex::default(),
+        }
+    }
+
+    /// Records a run. Only its worker may call this and the other functions that record.
+    #[inline]
+    pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
+        add_unshared(&self.ran, 1);
+        self.command(id).ran(took, outcome);
+    }
+
+    /// Whether the keys of the current command are counted.
+    #[inline]
+    pub fn samples_command(&self) -> bool {
+        busy_keys::is_sampled(self.ran.load(Ordering::Relaxed))
+    }
+
+    pub fn used_keys<'k>(&self, database: Database, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut counters = self.keys.lock();
+        keys.for_each(|key| counters.add(database, key));
+    }
+
+    /// Records how long the clients of `count` requests waited for their replies.
+    #[inline]
+    pub fn waited(&self, kind: Kind, wait: Duration, count: u32) {
+        if count > 0 {
+            self.waits(kind).record_many_unshared(wait.as_nanos() as u64, u64::from(count));
+        }
+    }
+
+    #[inline]
+    fn waits(&self, kind: Kind) -> &Histogram {
+        match kind {
+            Kind::Read => &self.reads,
+            Kind::Write => &self.writes,
+        }
+    }
+
+    #[inline]
+    pub fn received(&self, bytes: u64) {
+        add_unshared(&self.received, bytes);
+    }
+
+    #[inline]
+    pub fn sent(&self, bytes: u64) {
+        add_unshared(&self.sent, bytes);
+    }
+
+    pub fn denied_login(&self) {
+        add_unshared(&self.denied_logins, 1);
+    }
+
+    fn counters(&self) -> [&AtomicU64; 7] {
+        let WorkerStats { unknown, ran, lookups, received, sent, denied_logins, .. } = self;
+        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins]
+    }
+
+    #[inline]
+    pub fn command(&self, id: CommandId) -> &CommandStats {
+        &self.commands[id.index()]
+    }
+
+    pub fn unknown(&self) {
+        self.unknown.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts an error by its code, the first word of its text.
+    pub fn error(&self, text: &str) {
+        let code = text.split(' ').next().unwrap_or(text);
+        let mut errors = self.errors.lock();
+        if let Some(count) = errors.get_mut(code) {
+            *count += 1;
+        } else if errors.len() < MAX_CODES {
+            errors.insert(code.to_owned(), 1);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Stats {
+    workers: Vec<WorkerStats>,
+    sampler: Mutex<Sampler>,
+    /// Number of expired keys at the last reset.
+    expired_before: AtomicU64,
+}
+
+/// The totals of one command.
+#[derive(Clone, Debug, Default)]
+pub struct CommandTotals {
+    pub calls: u64,
+    /// Total duration in nanoseconds.
+    pub nanos: u64,
+    /// Runs that answered with an error.
+    pub failed: u64,
+    /// Requests that were not run.
+    pub rejected: u64,
+    /// The buckets of the [`Histogram`] of durations in nanoseconds.
+    pub buckets: Vec<u64>,
+}
+
+impl Stats {
+    /// `commands` is how many commands there are.
+    pub fn new(workers: usize, commands: usize) -> Stats {
+        let workers = (0..=workers).map(|_| WorkerStats::new(commands)).collect();
+        Stats { workers, sampler: Mutex::default(), expired_before: AtomicU64::new(0) }
+    }
+
+    /// The number under which scripts that run on threads of their own record their commands.
+    pub fn of_scripts(&self) -> usize {
+        self.workers.len() - 1
+    }
+
+    #[inline]
+    pub fn worker(&self, number: usize) -> &WorkerStats {
+        &self.workers[number]
+    }
+
+    pub fn totals(&self, id: CommandId) -> CommandTotals {
+        let mut totals = CommandTotals {
+            buckets: vec![0; aryavarth_write_path::metrics::BUCKETS],
+            ..Default::default()
+        };
+        for worker in &self.workers {
+            let command = worker.command(id);
+            for (sum, count) in totals.buckets.iter_mut().zip(command.nanos.counts()) {
+                *sum += count;
+                totals.calls += count;
+            }
+            totals.nanos += command.nanos.sum();
+            totals.failed += command.failed.load(Ordering::Relaxed);
+            totals.rejected += command.rejected.load(Ordering::Relaxed);
+        }
+        totals
+    }
+
+    /// How long clients waited for replies after their requests were read, in nanoseconds.
+    pub fn waits(&self, kind: Kind) -> Histogram {
+        let sum = Histogram::default();
+        self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
+        sum
+    }
+
+    /// The sampled keys since the last call. Each worker may have the same key.
+    pub fn take_keys(&self) -> impl Iterator<Item = BusyKey> {
+        self.workers.iter().flat_map(|worker| std::mem::take(&mut *worker.keys.lock()).into_keys())
+    }
+
+    pub fn counts(&self) -> Counts {
+        let sum = |of: fn(&WorkerStats) -> &AtomicU64| {
+            self.workers.iter().map(|worker| of(worker).load(Ordering::Relaxed)).sum()
+        };
+        Counts {
+            commands: sum(|worker| &worker.ran),
+            hits: sum(|worker| &worker.lookups.hits),
+            misses: sum(|worker| &worker.lookups.misses),
+            received: sum(|worker| &worker.received),
+            sent: sum(|worker| &worker.sent),
+            denied_logins: sum(|worker| &worker.denied_logins),
+        }
+    }
+
+    /// Records the current totals, to compute rates. Called several times a second.
+    pub fn sample(&self, now: Duration) {
+        let counts = self.counts();
+        self.sampler.lock().add(now, counts);
+    }
+
+    /// Rates of the last moments.
+    pub fn rates(&self) -> Rates {
+        self.sampler.lock().rates()
+    }
+
+    /// Number of keys that have expired since the last reset; `all` is the total.
+    pub fn expired(&self, all: u64) -> u64 {
+        all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
+    }
+
+    /// Requests for commands that are not known.
+    pub fn unknown(&self) -> u64 {
+        self.workers.iter().map(|worker| worker.unknown.load(Ordering::Relaxed)).sum()
+    }
+
+    pub fn errors(&self) -> BTreeMap<String, u64> {
+        let mut sums = BTreeMap::new();
+        for worker in &self.workers {
+            for (code, count) in &*worker.errors.lock() {
+                *sums.entry(code.clone()).or_insert(0) += count;
+            }
+        }
+        sums
+    }
+
+    pub fn reset(&self, expired: u64) {
+        self.expired_before.store(expired, Ordering::Relaxed);
+        for worker in &self.workers {
+            for command in &worker.commands {
+                command.nanos.reset();
+                command.failed.store(0, Ordering::Relaxed);
+                command.rejected.store(0, Ordering::Relaxed);
+            }
+            worker.reads.reset();
+            worker.writes.reset();
+            worker.counters().iter().for_each(|number| number.store(0, Ordering::Relaxed));
+            worker.errors.lock().clear();
+        }
+        *self.sampler.lock() = Sampler::default();
+    }
+}
