@@ -1,5 +1,4 @@
-//! Finds cycles of imports between the top-level modules of a crate, without its tests. The state of
-//! a feature, in its `state.rs`, may be named from anywhere: functions take it instead of the whole server.
+//! Finds cycles of imports between the top-level modules of a crate, without its tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +8,8 @@ use crate::tree::Tree;
 /// The first place at which one module names another.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
-pub fn check(tree: &Tree, name: &str) -> Vec<String> {
+/// The modules in the folders `groups` count as top-level modules.
+pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
     let files: Vec<_> = tree.product().filter(|file| file.in_crate().0 == name).collect();
     if files.is_empty() {
         return vec![format!("{name}: must have no cycles, but is no crate")];
@@ -17,18 +17,17 @@ pub fn check(tree: &Tree, name: &str) -> Vec<String> {
     let mut imports = Imports::new();
     for file in files {
         let path = &file.in_crate().1["src/".len()..];
-        let module = leading_identifier(path);
+        let in_group = groups.iter().find_map(|it| path.strip_prefix(it)?.strip_prefix('/'));
+        let module = leading_identifier(in_group.unwrap_or(path));
         let depth = path.trim_end_matches("/mod.rs").split('/').count();
         let code: Vec<&str> =
             file.lines().iter().map(|line| if line.is_test { "" } else { &*line.code }).collect();
         let code = code.join("\n");
-        for root in ["crate::", &"super::".repeat(depth)] {
+        let mut roots = vec!["crate::".to_owned(), "super::".repeat(depth)];
+        roots.extend(groups.iter().map(|group| format!("{group}::")));
+        roots.extend((in_group.is_some() && depth > 1).then(|| "super::".repeat(depth - 1)));
+        for root in &roots {
             for (at, _) in code.match_indices(root) {
-                let mut words =
-                    code[at..].split(|it: char| !it.is_alphanumeric() && !"_:".contains(it));
-                if words.next().is_some_and(|path| path.contains("::state::")) {
-                    continue;
-                }
                 for imported in first_segments(&code[at + root.len()..]) {
                     let place = || format!("{}:{}", file.path, code[..=at].lines().count());
                     imports.entry((module, imported.to_owned())).or_insert_with(place);
@@ -88,7 +87,7 @@ mod tests {
     fn each_form_of_an_import_closes_a_cycle() {
         for text in ["crate::a::f();", "use crate::{\nd::{e, f},\na};", "use super::super::a;"] {
             assert_eq!(
-                places(&check(&with_last(text), "x")),
+                places(&check(&with_last(text), "x", &[])),
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
@@ -98,19 +97,29 @@ mod tests {
     fn the_module_with_the_state_of_the_crate_may_import_its_users() {
         let files =
             [("crates/x/src/x.rs", "use crate::a;"), ("crates/x/src/a.rs", "use crate::x;")];
-        assert!(check(&Tree::of(&files), "x").is_empty());
+        assert!(check(&Tree::of(&files), "x", &[]).is_empty());
     }
 
     #[test]
-    fn the_state_of_a_feature_may_be_named_from_below() {
-        assert!(check(&with_last("use crate::a::state::A;"), "x").is_empty());
-        assert!(!check(&with_last("use crate::a::A;\nuse crate::a::state::B;"), "x").is_empty());
+    fn the_modules_of_a_group_have_their_own_places_in_the_order() {
+        let with_low = |text| {
+            Tree::of(&[
+                ("crates/x/src/g/high.rs", "use crate::a::A;"),
+                ("crates/x/src/a.rs", "use crate::g::low::state::B;"),
+                ("crates/x/src/g/low/mod.rs", text),
+            ])
+        };
+        assert!(check(&with_low(""), "x", &["g"]).is_empty());
+        assert!(!check(&with_low(""), "x", &[]).is_empty());
+        for text in ["use super::high;", "use crate::g::{high};", "use crate::a;"] {
+            assert!(!check(&with_low(text), "x", &["g"]).is_empty(), "{text}");
+        }
     }
 
     #[test]
     fn comments_tests_and_inner_modules_close_none() {
         let text = "// crate::a\n#[cfg(test)]\nuse crate::a;\nuse super::a;\nuse crate::{d::{a}};";
-        assert!(check(&with_last(text), "x").is_empty());
-        assert_eq!(places(&check(&with_last(text), "renamed")), ["renamed"]);
+        assert!(check(&with_last(text), "x", &[]).is_empty());
+        assert_eq!(places(&check(&with_last(text), "renamed", &[])), ["renamed"]);
     }
 }

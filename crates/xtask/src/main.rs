@@ -64,7 +64,10 @@ fn layout(tree: &Tree) -> Vec<String> {
         crates::lengths(tree, rules::MAX_CRATE_LINES, rules::LONGER_CRATES),
         crates::dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
         crates::aliases(tree),
-        rules::WITHOUT_CYCLES.iter().flat_map(|name| cycles::check(tree, name)).collect(),
+        rules::WITHOUT_CYCLES
+            .iter()
+            .flat_map(|name| cycles::check(tree, name, rules::GROUPS_OF_MODULES))
+            .collect(),
     ]
     .concat()
 }
