@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
 use aryavarth_connections::notify::expired_keys;
-use aryavarth_data::Data;
 use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::{Data, Shutdown};
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;
+use parking_lot::Mutex;
 
 use super::jobs::Recipient;
 use crate::server::Server;
@@ -35,6 +36,31 @@ pub(crate) struct Consumer {
     pub reply: fn(&Page, &mut Reply<'_>),
 }
 
+/// Clients in `CHANGES` that the thread has not taken yet.
+#[derive(Default)]
+pub(crate) struct Consumers(Mutex<Vec<Consumer>>);
+
+impl Consumers {
+    /// Hands a consumer to the thread.
+    ///
+    /// # Errors
+    /// If the thread may have ended.
+    pub fn add(
+        &self,
+        shutdown: &Shutdown,
+        stream: &ChangeStream,
+        consumer: Consumer,
+    ) -> CommandResult {
+        let mut consumers = self.0.lock();
+        if shutdown.is_closing() {
+            return Err(CommandError::retry("TRYAGAIN The server is stopping"));
+        }
+        consumers.push(consumer);
+        stream.news.wake();
+        Ok(())
+    }
+}
+
 /// Starts the thread, if the server records its changes. It ends when connections are closed.
 ///
 /// # Errors
@@ -46,25 +72,11 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
     builder.spawn(move || run(&server, &stream)).map(Some)
 }
 
-/// Hands a consumer to the thread.
-///
-/// # Errors
-/// If the thread may have ended.
-pub(crate) fn add(server: &Server, stream: &ChangeStream, consumer: Consumer) -> CommandResult {
-    let mut consumers = server.consumers.lock();
-    if server.data.shutdown.is_closing() {
-        return Err(CommandError::retry("TRYAGAIN The server is stopping"));
-    }
-    consumers.push(consumer);
-    stream.news.wake();
-    Ok(())
-}
-
 fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<Consumer> = Vec::new();
     loop {
         let is_last = server.data.shutdown.is_closing();
-        waiting.append(&mut server.consumers.lock());
+        waiting.append(&mut server.consumers.0.lock());
         if !waiting.is_empty() {
             stream.news.expect_commit();
         }

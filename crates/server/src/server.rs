@@ -39,12 +39,11 @@ use aryavarth_resp::{Caller, Limits};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{Committer, DurabilityPolicy, SyncQueue};
-use parking_lot::Mutex;
 
 use self::instance::Instance;
 use crate::backup::state::BackupProgress;
 use crate::cluster_wide::SharedState;
-use crate::consumers::Consumer;
+use crate::consumers::Consumers;
 use crate::jobs::Jobs;
 use crate::loading::Loading;
 use crate::proxy::relay::Relay;
@@ -102,8 +101,7 @@ pub struct Server {
     /// The replicas that follow this server.
     pub(crate) primary: Primary,
     pub(crate) backups: BackupProgress,
-    /// Clients in `CHANGES` that their thread has not taken yet.
-    pub(crate) consumers: Mutex<Vec<Consumer>>,
+    pub(crate) consumers: Consumers,
     /// Checkpoints by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
     pub workers: Arc<Workers>,

@@ -20,13 +20,13 @@ use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
 use aryavarth_topology::Mode;
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{DurabilityPolicy, Observed, Recorder, SyncQueue, WriteQueues};
-use parking_lot::Mutex;
 
 use super::data_host::DataHost;
 use super::instance::Instance;
 use super::{LogState, Server, users};
 use crate::backup::state::BackupProgress;
 use crate::cluster_wide::SharedState;
+use crate::consumers::Consumers;
 use crate::error::{Error, Result};
 use crate::jobs::Jobs;
 use crate::loading::Loading;
@@ -123,7 +123,7 @@ pub(crate) fn build(
         replica,
         primary: Primary::new(feed),
         backups: BackupProgress::default(),
-        consumers: Mutex::default(),
+        consumers: Consumers::default(),
         checkpoints: Checkpoints::new(),
         workers,
         shutdown_reason: OnceLock::new(),

@@ -10,7 +10,7 @@ use aryavarth_topology::ShardId;
 use aryavarth_values::integer;
 
 use crate::command::Command;
-use crate::consumers::{self, Consumer};
+use crate::consumers::Consumer;
 use crate::jobs::Recipient;
 use crate::run::{After, ServerContext};
 
@@ -70,7 +70,8 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
         (_, Some(_)) => return Err(NO_SHARD),
     }
     let recipient = Recipient::new(cx.session.client.worker, cx.session);
-    consumers::add(server, stream, Consumer { recipient, query, until, reply: write_page })?;
+    let consumer = Consumer { recipient, query, until, reply: write_page };
+    server.consumers.add(&server.data.shutdown, stream, consumer)?;
     cx.after = After::Task;
     Ok(())
 }
