@@ -39,7 +39,8 @@ pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) 
 }
 
 fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> Result<u64> {
-    let mut writer = Writer { applier: Applier::open(server).map_err(failed)?, database: 0 };
+    let mut writer =
+        Writer { applier: Applier::open(&server.workers).map_err(failed)?, database: 0 };
     plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
     writer.flush(0)?;
     if !prefix.is_empty() {

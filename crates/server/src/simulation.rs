@@ -126,7 +126,11 @@ impl SimServer {
         let server = build(parts, registry::specs(), config, &Sources::default(), tls)?;
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
-        machine.spawn(complete_batches(completion_task, &server.data, &server.workers));
+        machine.spawn(complete_batches(
+            completion_task,
+            &server.data.write_queues,
+            &server.workers,
+        ));
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
         let host = Arc::new(ServerHost(Arc::downgrade(&server)));

@@ -35,7 +35,7 @@ use aryavarth_write_path::{
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
 use crate::backup;
-use crate::cluster_wide;
+use crate::cluster_wide::start::{admit_clients, hold_clients};
 use crate::command::registry;
 use crate::consumers;
 use crate::error::{Error, Result};
@@ -110,7 +110,10 @@ impl Running {
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
-            drain::await_last_replies(&self.server);
+            drain::await_last_replies(
+                self.server.cluster.as_deref(),
+                self.server.replicated.as_ref(),
+            );
             node.stop();
         }
         if let Err(error) = self.server.data.store.checkpoint() {
@@ -295,7 +298,7 @@ fn launch(
     prepare(&server);
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
-    cluster_wide::start::hold_clients(server.cluster.as_deref(), &server.shared);
+    hold_clients(server.cluster.as_deref(), &server.shared);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
@@ -312,7 +315,9 @@ fn launch(
     if let Some(destination) = destination {
         jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
     }
-    cluster_wide::start::admit_clients(&server);
+    if let Some(cluster) = &server.cluster {
+        admit_clients(cluster, &server.shared, &server.workers, &server.data.shutdown);
+    }
     if let Some(admin) = &admin {
         admin.set_server(&server);
     }

@@ -21,12 +21,12 @@ pub struct Ceiling {
 }
 
 pub const CEILINGS: &[Ceiling] = &[
-    Ceiling { name: "Server", crates: &["server"], fields: 26, files: 95 },
+    Ceiling { name: "Server", crates: &["server"], fields: 26, files: 80 },
     Ceiling {
         name: "Data",
         crates: &["data", "commands", "connections", "server"],
         fields: 14,
-        files: 54,
+        files: 53,
     },
     Ceiling {
         name: "Turn",

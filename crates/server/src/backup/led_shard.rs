@@ -90,7 +90,7 @@ impl<'s> LedShard<'s> {
     /// `None` if the snapshot has exceeded a limit.
     fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
         let slots = self.mark()?.slots;
-        let observe = || (self.page(Start::Newest), time_of_store(self.server));
+        let observe = || (self.page(Start::Newest), time_of_store(&self.server.data.store));
         let queue = QueueIds::only(QueueId::of(self.id));
         let taken = Dump::begin_on(self.server, queue, basis, observe);
         let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
@@ -128,7 +128,7 @@ impl Shard for LedShard<'_> {
 
     /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
     fn mark(&self) -> Result<Mark> {
-        let time = time_of_store(self.server).saturating_sub(1);
+        let time = time_of_store(&self.server.data.store).saturating_sub(1);
         while !consumers::begin_stream(&self.server.data, self.id)
             .map_err(|error| self.failed(error))?
         {

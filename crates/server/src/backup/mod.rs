@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use aryavarth::KvStore;
 use aryavarth_backup::{Archive, Error, Result, Schedule, upkeep};
 use aryavarth_cluster::clock;
 use aryavarth_object_storage::ObjectStorage;
@@ -84,8 +85,8 @@ fn now() -> u64 {
 }
 
 /// The time that a change would get now.
-fn time_of_store(server: &Server) -> u64 {
-    let clock = server.data.store.clock();
+fn time_of_store(store: &KvStore) -> u64 {
+    let clock = store.clock();
     clock.time_of_day(clock.running()).0
 }
 

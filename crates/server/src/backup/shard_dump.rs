@@ -46,7 +46,8 @@ pub(crate) fn begin(server: &Server, slot: Slot, basis: Basis) -> Result<ShardDu
     let (shard, slots) =
         replica.as_ref().map_or((ShardId(1), ALL_SLOTS), |it| (it.shard, it.slots.clone()));
     let queue = QueueIds::only(QueueId::of(shard));
-    let (dump, time) = Dump::begin_on(server, queue, basis, || super::time_of_store(server))?;
+    let (dump, time) =
+        Dump::begin_on(server, queue, basis, || super::time_of_store(&server.data.store))?;
     // Only a leader is sure to apply no entry while its queue is locked.
     if lead().transpose()?.map(|it| it.term) != replica.as_ref().map(|it| it.term) {
         return Err(NoBackup::Leaderless(shard).into());

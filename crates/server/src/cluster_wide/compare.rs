@@ -10,7 +10,7 @@ use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Va
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::redacted;
-use crate::server::Server;
+use crate::cluster_wide::SharedState;
 
 /// The digest of a profile, and the state of which it was computed.
 pub(super) struct CachedDigest {
@@ -29,13 +29,12 @@ pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
 }
 
 /// The digest of this node's profile. Each heartbeat has it, so it is computed only after a change.
-pub(crate) fn digest(server: &Server) -> u64 {
-    let (config, generation) = (server.config.current(), server.acl.generation());
-    let mut cached = server.shared.digest.lock();
+pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) -> u64 {
+    let (config, generation) = (live.current(), acl.generation());
+    let mut cached = shared.digest.lock();
     cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
     let compute = || {
-        let digest =
-            xxh3_64(&serde_json::to_vec(&profile(&server.acl, &server.config)).unwrap_or_default());
+        let digest = xxh3_64(&serde_json::to_vec(&profile(acl, live)).unwrap_or_default());
         CachedDigest { config, generation, digest }
     };
     cached.get_or_insert_with(compute).digest

@@ -14,6 +14,7 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use aryavarth_topology::shared::Shared;
 
 use super::revocation;
+use crate::proxy::replicated::Replicated;
 use crate::server::Server;
 use crate::topology_settings;
 
@@ -50,9 +51,9 @@ impl Author {
     }
 
     /// Checks the author's permission again: a node that was cut off may have had outdated users.
-    fn check(&self, server: &Server) -> CommandResult {
+    fn check(&self, acl: &AclStore, replicated: Option<&Replicated>) -> CommandResult {
         let mut login = self.login.clone();
-        if revocation::is_revoked(server, &self.client, &mut login) {
+        if revocation::is_revoked(acl, replicated, &self.client, &mut login) {
             return Err(REVOKED);
         }
         let words: Vec<&str> = self.command.full_name.split('|').collect();
@@ -89,12 +90,12 @@ pub(super) fn update<T>(
     let outcome = loop {
         // An edit that changes nothing in an old topology would be lost.
         let topology = node.newest_topology().map_err(CommandError::of_node)?;
-        author.check(server)?;
+        author.check(&server.acl, server.replicated.as_ref())?;
         let old = topology.settings().get(SHARED_SETTING);
         let mut shared = super::stored(&topology).map_err(|_| UNREADABLE)?;
         let users = shared.users.len();
         let outcome = edit(&mut shared, topology.epoch().0)?;
-        let new = encode(server, &mut shared, users)?;
+        let new = encode(&server.acl, server.replicated.as_ref(), &mut shared, users)?;
         let store =
             || topology_settings::replace(cluster, SHARED_SETTING, old.cloned(), Some(new.clone()));
         let Err(error) = author.spared(&shared, store) else { break outcome };
@@ -116,12 +117,17 @@ pub(super) fn update<T>(
 }
 
 /// The entries as JSON. `users` is the number of users before the change.
-fn encode(server: &Server, shared: &mut Shared, users: usize) -> Result<String, CommandError> {
+fn encode(
+    acl: &AclStore,
+    replicated: Option<&Replicated>,
+    shared: &mut Shared,
+    users: usize,
+) -> Result<String, CommandError> {
     let mut text = serde_json::to_string(shared).map_err(CommandError::because)?;
     // Applications create and delete users without end. The nodes of a sharded cluster may have
     // different users, so one of them cannot list those of all.
-    if text.len() > MAX_BYTES && server.replicated.is_some() {
-        forget_deleted_users(&server.acl, shared);
+    if text.len() > MAX_BYTES && replicated.is_some() {
+        forget_deleted_users(acl, shared);
         text = serde_json::to_string(shared).map_err(CommandError::because)?;
     }
     let limit = if shared.users.len() > users { MAX_BYTES } else { MAX_BYTES + RESERVE };

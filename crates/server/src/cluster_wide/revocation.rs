@@ -10,11 +10,11 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::Login;
+use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::server::Server;
+use crate::proxy::replicated::Replicated;
 
 /// The value of [`Client::own_rules`] for a user's line; `None` for a deleted user.
 pub(super) fn hash(line: Option<&[u8]>) -> u64 {
@@ -26,9 +26,14 @@ pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
 }
 
 /// Whether a client that has logged in must lose its connection.
-pub(crate) fn is_revoked(server: &Server, client: &Client, login: &mut Login) -> bool {
-    let Some(user) = login.user(&server.acl).cloned() else { return true };
-    let Some(replicated) = &server.replicated else { return false };
+pub(crate) fn is_revoked(
+    acl: &AclStore,
+    replicated: Option<&Replicated>,
+    client: &Client,
+    login: &mut Login,
+) -> bool {
+    let Some(user) = login.user(acl).cloned() else { return true };
+    let Some(replicated) = replicated else { return false };
     // The leader keeps them, as Redis does: applications get a new password one by one.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
     let is_author = || client.own_rules.load(Ordering::Acquire) == hash(Some(&user.line()));

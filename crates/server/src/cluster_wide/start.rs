@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
+use aryavarth_connections::net::Workers;
+use aryavarth_data::Shutdown;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 
 use super::SharedState;
-use crate::server::Server;
 use crate::topology_settings;
 
 /// How long to wait for the leader of the meta group, if the node knows of cluster-wide entries. The
@@ -32,14 +33,18 @@ pub(crate) fn hold_clients(cluster: Option<&Clustered>, shared: &SharedState) {
 }
 
 /// Called after the node has started. Blocks until its topology is current, or the time is over.
-pub(crate) fn admit_clients(server: &Server) {
-    let Some(cluster) = &server.cluster else { return };
+pub(crate) fn admit_clients(
+    cluster: &Clustered,
+    shared: &SharedState,
+    workers: &Workers,
+    shutdown: &Shutdown,
+) {
     let begun = clock::monotonic();
     while cluster.member().is_some_and(|member| !member.confirm_topology()) {
         let has_entries = topology_settings::get(cluster, SHARED_SETTING).is_some();
         let timeout = if has_entries { TIMEOUT } else { TIMEOUT_WITHOUT_ENTRIES };
         if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(timeout)
-            || server.data.shutdown.is_requested_within(POLL_INTERVAL)
+            || shutdown.is_requested_within(POLL_INTERVAL)
         {
             if has_entries {
                 tracing::warn!("meta group has no leader: using the last known cluster-wide users");
@@ -47,6 +52,6 @@ pub(crate) fn admit_clients(server: &Server) {
             break;
         }
     }
-    server.shared.holds_clients.store(false, Ordering::Release);
-    server.workers.wake();
+    shared.holds_clients.store(false, Ordering::Release);
+    workers.wake();
 }

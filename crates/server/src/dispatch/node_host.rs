@@ -38,7 +38,9 @@ impl Host for ServerHost {
     }
 
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
-        replicated::accept_link(&*self.0.upgrade()?, incoming)
+        let server = self.0.upgrade()?;
+        let (cluster, replicated) = (server.cluster.as_deref()?, server.replicated.as_ref()?);
+        replicated::accept_link(cluster, replicated, &server.workers, incoming)
     }
 
     fn ask_leader(&self, shard: ShardId, request: Vec<u8>) -> Later<Vec<u8>> {
@@ -73,7 +75,7 @@ impl Host for ServerHost {
     }
 
     fn profile_digest(&self) -> Option<u64> {
-        self.0.upgrade().map(|server| compare::digest(&server))
+        self.0.upgrade().map(|server| compare::digest(&server.shared, &server.acl, &server.config))
     }
 
     fn shutdown(&self, why: NodeError) {

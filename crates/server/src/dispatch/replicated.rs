@@ -170,7 +170,8 @@ impl<'s> Router<'s> {
         if has_state || session.tie.term().is_some() {
             return close(session);
         }
-        let link = self.replicated.to_leader.link(self.server, leader);
+        let Router { server, cluster, replicated } = self;
+        let link = replicated.to_leader.link(cluster, replicated, &server.workers, leader);
         let owner = Owner::of(&session.client);
         session.tunnel = link.and_then(|link| link.open(owner, &Handover::encode(session)));
         if session.tunnel.is_some() {

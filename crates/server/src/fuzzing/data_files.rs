@@ -79,7 +79,7 @@ pub fn aof(bytes: &[u8]) -> usize {
 /// Reads the answers of a source of `REPLICAOF`. Returns the number of masters or commands.
 pub fn replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
-        let (packed, count) = follow(server, bytes).unwrap_or_default();
+        let (packed, count) = follow(&server.data.store, &server.config, bytes).unwrap_or_default();
         check_count(&packed, count);
         discover(&server.config, bytes) + count as usize
     })

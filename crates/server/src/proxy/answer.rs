@@ -44,7 +44,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     };
     worker.send(Message::PeerRequests { requests: peer_requests, from, login, protocol, database });
     let response = replies.await.map(|replies| response(replies, understands_retry));
-    peer_replies::count(server, response.unwrap_or_default())
+    peer_replies::count(&server.data.memory, response.unwrap_or_default())
 }
 
 /// The response to the node that has forwarded the requests.

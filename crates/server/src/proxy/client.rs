@@ -156,7 +156,7 @@ async fn ask(
             .peers
             .pass_on(leader, body.clone(), longest)
             .await
-            .map(|it| peer_replies::count(server, it))
+            .map(|it| peer_replies::count(&server.data.memory, it))
     };
     match replies {
         Ok(replies) if !replies.is_empty() => match reason_to_retry(&replies) {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 
 use aryavarth_connections::net::Workers;
 use aryavarth_resp::{Command, Value, cmd};
@@ -10,7 +9,6 @@ use aryavarth_topology::Database;
 use aryavarth_values::rdb::{self, Entry, Item};
 
 use super::own_connection::{OwnConnection, connect_to_self};
-use crate::server::Server;
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
@@ -87,8 +85,8 @@ impl<'d> Applier<'d> {
     ///
     /// # Errors
     /// If there are too many open files.
-    pub fn open(server: &Arc<Server>) -> io::Result<Applier<'d>> {
-        Applier::open_in(&server.workers, Database::FIRST)
+    pub fn open(workers: &Workers) -> io::Result<Applier<'d>> {
+        Applier::open_in(workers, Database::FIRST)
     }
 
     /// As [`open`](Applier::open), beginning in another database.

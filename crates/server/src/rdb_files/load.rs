@@ -22,6 +22,7 @@ use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
 
 use super::applier::{Applier, command_for};
 use super::found::Found;
+use crate::loading::Loading;
 use crate::server::Server;
 
 /// Number of batches on their way.
@@ -74,9 +75,10 @@ fn ways_out(error: &RdbError) -> &'static str {
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
     // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
     server.data.store.clock().unset();
-    let applier = Applier::open(server).map_err(|source| wrong(found.mark.path(), source))?;
+    let applier =
+        Applier::open(&server.workers).map_err(|source| wrong(found.mark.path(), source))?;
     let mut loader = Loader {
-        server,
+        loading: &server.loading,
         applier,
         path: PathBuf::new(),
         before: 0,
@@ -121,7 +123,7 @@ fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
 }
 
 struct Loader<'s> {
-    server: &'s Server,
+    loading: &'s Loading,
     applier: Applier<'static>,
     /// The current file.
     path: PathBuf,
@@ -253,7 +255,7 @@ impl Loader<'_> {
     }
 
     fn report(&mut self, offset: u64) {
-        let loading = &self.server.loading;
+        let loading = self.loading;
         loading.loaded_bytes.store(self.before + offset, Ordering::Relaxed);
         let now = clock::monotonic().as_secs();
         if now >= self.reported + REPORT_INTERVAL {

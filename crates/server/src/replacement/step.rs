@@ -12,6 +12,7 @@ use aryavarth_topology::Database;
 
 use super::mark::{self, Mark, Phase};
 use crate::databases::swap::copy_entry;
+use crate::loading::Loading;
 use crate::proxy::replay::{Duty, Leaders};
 use crate::server::Server;
 
@@ -24,26 +25,28 @@ const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
 /// Stops the requests to other leaders when the mark leaves this phase.
 pub(super) struct InPhase<'s> {
-    pub server: &'s Server,
+    pub data: &'s Data,
+    pub loading: &'s Loading,
     pub mark: Mark,
 }
 
 impl Duty for InPhase<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
+        mark::confirm(self.data.cluster.as_deref(), self.loading, &self.mark)
             .map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
-        self.server.data.shutdown.is_requested()
-            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref()
+        self.data.shutdown.is_requested()
+            || Mark::current(self.data.cluster.as_deref(), self.loading).as_ref()
                 != Some(&self.mark)
     }
 }
 
 /// Runs the step of a phase in all shards.
 pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
-    let Some(leaders) = Leaders::of(server, InPhase { server, mark: mark.clone() }) else {
+    let duty = InPhase { data: &server.data, loading: &server.loading, mark: mark.clone() };
+    let Some(leaders) = Leaders::of(server, duty) else {
         return run(server, mark, &all_keys::all_shards(&server.data));
     };
     let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());

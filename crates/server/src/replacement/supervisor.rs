@@ -15,6 +15,7 @@ use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};
 use super::{TICK, await_propagation, step};
+use crate::loading::Loading;
 use crate::proxy::replicated::SHARD;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
@@ -65,7 +66,9 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// Ends the current phase, if that is the task of this node.
 fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
     let next = match mark.phase {
-        Phase::Preparing | Phase::Staging if is_abandoned(server, mark) => {
+        Phase::Preparing | Phase::Staging
+            if is_abandoned(server.cluster.as_deref(), &server.loading, &server.config, mark) =>
+        {
             tracing::warn!("new data incomplete: discarding it; the old data stays");
             Some(Phase::Discarding)
         }
@@ -80,7 +83,7 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         }
         Phase::Moving => {
             step::run_everywhere(server, mark)?;
-            server.functions.change(server, |libraries| {
+            server.functions.change(&server.data, &server.primary, |libraries| {
                 mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
                 *libraries = Libraries::restore(&server.config, &mark.libraries)?;
                 Ok(())
@@ -97,13 +100,17 @@ fn runs_steps(cluster: Option<&Clustered>) -> bool {
 }
 
 /// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
-fn is_abandoned(server: &Server, mark: &Mark) -> bool {
-    if mark.owner == mark::this_node(server.cluster.as_deref()) {
-        let claimed = server.loading.claimed().filter(|staging| staging.id == mark.id);
-        return claimed.is_none_or(|staging| end_if_silent(&server.config, &staging));
+fn is_abandoned(
+    cluster: Option<&Clustered>,
+    loading: &Loading,
+    config: &LiveConfig,
+    mark: &Mark,
+) -> bool {
+    if mark.owner == mark::this_node(cluster) {
+        let claimed = loading.claimed().filter(|staging| staging.id == mark.id);
+        return claimed.is_none_or(|staging| end_if_silent(config, &staging));
     }
-    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server.cluster.as_deref()))
-    else {
+    let Some(cluster) = cluster.filter(|_| runs_steps(cluster)) else {
         return false;
     };
     let view = cluster.views.newest();

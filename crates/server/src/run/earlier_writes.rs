@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use aryavarth_cluster::{Clustered, clock};
 use aryavarth_connections::clients::Client;
+use aryavarth_data::Data;
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::{META_GROUP, ShardId};
-use aryavarth_write_path::{BatchId, QueueId};
+use aryavarth_write_path::{BatchId, QueueId, SyncQueue};
 
+use crate::psync::primary::feed::Feed;
 use crate::run::ServerContext;
-use crate::server::Server;
 
 /// Interval between checks of the followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -28,7 +29,9 @@ pub(crate) enum Copies {
 
 /// The writes before a command, and how long it waits for how many copies of them.
 pub(crate) struct EarlierWrites {
-    server: Arc<Server>,
+    data: Arc<Data>,
+    sync_queue: Arc<SyncQueue>,
+    feed: Arc<Feed>,
     /// The client may leave meanwhile.
     client: Weak<Client>,
     /// All earlier writes have completed once these have.
@@ -45,7 +48,9 @@ impl EarlierWrites {
     ) -> EarlierWrites {
         EarlierWrites {
             written: cx.data().propose_gathered(),
-            server: Arc::clone(cx.server()),
+            data: Arc::clone(&cx.server().data),
+            sync_queue: Arc::clone(&cx.server().log.sync_queue),
+            feed: Arc::clone(&cx.server().primary.feed),
             client: Arc::downgrade(&cx.session.client),
             replicas,
             until: longest.map(|longest| clock::monotonic() + longest),
@@ -55,7 +60,7 @@ impl EarlierWrites {
     /// Whether it is pointless to wait longer.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
-            || self.server.cluster.is_some() && self.server.data.shutdown.is_requested()
+            || self.data.cluster.is_some() && self.data.shutdown.is_requested()
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
@@ -67,7 +72,7 @@ impl EarlierWrites {
 
     /// Waits until all earlier writes have completed, at most until the timeout.
     async fn completed(&self) {
-        let queues = &self.server.data.write_queues;
+        let queues = &self.data.write_queues;
         for &batch in &self.written {
             while !queues.is_complete(batch) && !self.is_over() {
                 let _ = tokio::time::timeout(self.pause(), queues.completion(batch)).await;
@@ -76,27 +81,27 @@ impl EarlierWrites {
     }
 
     fn is_complete(&self) -> bool {
-        self.written.iter().all(|batch| self.server.data.write_queues.is_complete(*batch))
+        self.written.iter().all(|batch| self.data.write_queues.is_complete(*batch))
     }
 
     /// Whether all earlier writes are committed.
     fn has_succeeded(&self) -> bool {
-        let has_failed = |batch: &BatchId| self.server.data.write_queues.has_failed(*batch);
+        let has_failed = |batch: &BatchId| self.data.write_queues.has_failed(*batch);
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 
     /// Blocks the thread until the writes are synced, on a single server. Returns whether they are.
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
-        self.server.data.write_queues.block_until(QueueId::FIRST, is_done);
+        self.data.write_queues.block_until(QueueId::FIRST, is_done);
         let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
-        self.has_succeeded() && self.server.log.sync_queue.sync_now(left)
+        self.has_succeeded() && self.sync_queue.sync_now(left)
     }
 
     /// Syncs the writes on this node of a cluster. Returns whether they are synced.
     pub async fn sync(&self) -> bool {
         self.completed().await;
-        let (has_succeeded, store) = (self.has_succeeded(), self.server.data.store.clone());
+        let (has_succeeded, store) = (self.has_succeeded(), self.data.store.clone());
         let synced = tokio::task::spawn_blocking(move || store.sync().is_ok()).await;
         has_succeeded && synced.unwrap_or(false)
     }
@@ -108,9 +113,9 @@ impl EarlierWrites {
             // Unknown before the writes have completed.
             return 0;
         }
-        let Some(cluster) = &self.server.cluster else { return 0 };
+        let Some(cluster) = &self.data.cluster else { return 0 };
         let (mark, begun) = (Mark::now(cluster), clock::monotonic());
-        let feed = &self.server.primary.feed;
+        let feed = &self.feed;
         // A replica that comes later gets these writes with its snapshot.
         let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
         if offset.is_some() {

@@ -20,17 +20,17 @@ use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
-use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
-use aryavarth_write_path::{QueueGuard, State, WatchFlag, planted};
+use aryavarth_write_path::{QueueGuard, State, WatchFlag, WriteQueues, planted};
 
 pub(crate) use self::long::is_long;
 use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
+use crate::proxy::replicated::Replicated;
 use crate::run::{After, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
@@ -99,7 +99,7 @@ pub(crate) fn run(
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
     if !transaction.has_errors
-        && (is_long(&transaction) || waits_for_nodes(cx.server(), &transaction))
+        && (is_long(&transaction) || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
     }
@@ -108,7 +108,8 @@ pub(crate) fn run(
         cx.data().limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
-    let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
+    let are_unchanged =
+        are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
     if are_unchanged && !transaction.has_errors && transaction.has_script() {
         let outcome = check_log(cx.queue(), &transaction)
             .and_then(|()| scripted::run(cx, transaction, resolver, reply));
@@ -132,9 +133,9 @@ pub(crate) fn run(
 
 /// Whether a transaction changes the users or settings of a replicated server. It must hold neither
 /// a worker nor a queue then.
-fn waits_for_nodes(server: &Server, transaction: &Transaction) -> bool {
+fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -> bool {
     const CHANGES: [&str; 5] = ["config|set", "acl|setuser", "acl|deluser", "acl|load", "acl|save"];
-    server.replicated.is_some()
+    replicated.is_some()
         && transaction.commands().any(|(spec, _)| CHANGES.contains(&spec.full_name))
         && !role_change::is_role_change(transaction)
 }
@@ -238,15 +239,20 @@ pub(crate) fn abort(session: &mut Session, server: &Server) {
 }
 
 /// Whether no watched key was written to or has expired meanwhile.
-fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
+fn are_unchanged(
+    write_queues: &WriteQueues,
+    watched: &WatchedKeys,
+    flag: &WatchFlag,
+    now: UnixMillis,
+) -> bool {
     if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
         return false;
     }
     // After a split of the shard, the old queue does not detect writes to the key.
     let has_moved = |(_, key, watched): (Database, &[u8], Watched)| {
-        data.write_queues.queue_of(key) != watched.queue_id
+        write_queues.queue_of(key) != watched.queue_id
     };
-    !data.write_queues.are_several() || !watched.iter().any(has_moved)
+    !write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
 /// Runs a command of the transaction and writes its reply or its error. Returns that error.

@@ -24,7 +24,6 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::psync::primary::state::Primary;
 use crate::scripting::functions::Libraries;
-use crate::server::Server;
 use crate::topology_settings;
 
 #[derive(Default)]
@@ -89,24 +88,25 @@ impl FunctionStore {
     /// That of `change`, or if the change cannot be stored.
     pub(crate) fn change(
         &self,
-        server: &Arc<Server>,
+        data: &Data,
+        primary: &Primary,
         change: impl Fn(&mut Libraries) -> CommandResult,
     ) -> CommandResult {
         let _changing = self.changing.lock();
-        let Some(cluster) = &server.cluster else {
-            let libraries = self.changed(&server.data, &change)?;
+        let Some(cluster) = &data.cluster else {
+            let libraries = self.changed(data, &change)?;
             let payload = libraries.dump();
-            store_alone(&server.data, &payload)?;
+            store_alone(data, &payload)?;
             let (payload, libraries) = (Some(payload), Arc::new(libraries));
             *self.known.write() = Some(Known { epoch: 0, payload, libraries });
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
-            let libraries = self.changed(&server.data, &change)?;
+            let libraries = self.changed(data, &change)?;
             let has_any = libraries.iter().len() > 0;
             Ok(has_any.then(|| BASE64.encode(libraries.dump())))
         });
-        self.describe(&server.data, &server.primary);
+        self.describe(data, primary);
         outcome
     }
 

@@ -7,7 +7,6 @@ use aryavarth_cluster::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
 use aryavarth_connections::net::Workers;
-use aryavarth_data::Data;
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -46,7 +45,11 @@ impl NodeBuilder {
     /// Starts the node.
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
-        self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
+        self.runtime.spawn(complete_batches(
+            self.completion_task,
+            &server.data.write_queues,
+            &server.workers,
+        ));
         let parts =
             (server.data.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
@@ -80,12 +83,12 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
 /// Completes batches once they are committed, and wakes the workers.
 pub(crate) fn complete_batches(
     completion_task: CompletionTask,
-    data: &Data,
+    write_queues: &WriteQueues,
     workers: &Workers,
 ) -> impl Future<Output = ()> + Send + 'static {
     let workers = workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.completed());
-    completion_task.run(data.write_queues.clone(), wake)
+    completion_task.run(write_queues.clone(), wake)
 }
 
 /// A write queue for each possible shard, and the task that completes their batches.

@@ -13,7 +13,7 @@ use aryavarth_connections::stats::Stats;
 use aryavarth_data::Data;
 
 use crate::proxy::recall_waiting;
-use crate::server::Server;
+use crate::proxy::replicated::Replicated;
 
 /// Time without a request after which all clients have moved, and the maximum time to wait for
 /// that.
@@ -59,11 +59,11 @@ pub(crate) fn recall_forwarded(data: &Data) {
 }
 
 /// Called after the workers have ended: their last replies to other nodes may still be queued.
-pub(crate) fn await_last_replies(server: &Server) {
+pub(crate) fn await_last_replies(cluster: Option<&Clustered>, replicated: Option<&Replicated>) {
     let until = clock::monotonic() + LINKS_TIMEOUT;
-    while has_handed_over(server.cluster.as_deref()) && clock::monotonic() < until {
+    while has_handed_over(cluster) && clock::monotonic() < until {
         std::thread::sleep(SILENCE);
-        if server.replicated.as_ref().is_none_or(|it| !it.has_followers()) {
+        if replicated.is_none_or(|it| !it.has_followers()) {
             return;
         }
     }

@@ -24,7 +24,12 @@ impl Connections {
                 continue;
             }
             let must_end = match session.sender {
-                Sender::Client => is_revoked(&self.server, &session.client, &mut session.login),
+                Sender::Client => is_revoked(
+                    &self.server.acl,
+                    self.server.replicated.as_ref(),
+                    &session.client,
+                    &mut session.login,
+                ),
                 // Another node has checked the password.
                 _ => session.login.user(&self.server.acl).is_none(),
             };

@@ -1,6 +1,6 @@
 //! Which user a request has. The console admits no user whom the ports for clients would refuse.
 
-use aryavarth_acl::Login;
+use aryavarth_acl::{AclStore, Login};
 use aryavarth_cluster::clock;
 use aryavarth_settings::{ClientCertificates, LiveConfig};
 use aryavarth_topology::Database;
@@ -10,7 +10,6 @@ use super::Console;
 use super::browser::Browser;
 use super::json::Refusal;
 use crate::command::registry;
-use crate::server::Server;
 
 pub enum Access {
     /// Sees measurements, and no keys.
@@ -23,17 +22,21 @@ pub enum Access {
 impl Access {
     /// # Errors
     /// If the request has a token that is not valid any more.
-    pub fn of(console: &Console, server: &Server, browser: &Browser) -> Result<Access, Refusal> {
+    pub fn of(
+        console: &Console,
+        acl: &AclStore,
+        config: &LiveConfig,
+        browser: &Browser,
+    ) -> Result<Access, Refusal> {
         let Some(token) = &browser.token else {
-            let login = server.acl.default_login();
-            let is_open =
-                login.needs_no_authentication() && admit(&server.config, browser, &login).is_ok();
+            let login = acl.default_login();
+            let is_open = login.needs_no_authentication() && admit(config, browser, &login).is_ok();
             return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
         };
         let mut sessions = console.sessions.lock();
         let credentials = sessions.resume(token, clock::monotonic());
-        let login = credentials.and_then(|it| server.acl.log_in(&it.user, it.password).ok());
-        let login = login.filter(|login| admit(&server.config, browser, login).is_ok());
+        let login = credentials.and_then(|it| acl.log_in(&it.user, it.password).ok());
+        let login = login.filter(|login| admit(config, browser, login).is_ok());
         login.map(Access::User).ok_or_else(|| {
             sessions.end(token);
             Refusal::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")

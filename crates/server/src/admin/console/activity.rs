@@ -30,7 +30,7 @@ pub async fn show(
     Extension(browser): Extension<Browser>,
 ) -> Answer {
     let server = console.server()?;
-    let access = Access::of(&console, &server, &browser)?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
     let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().busy_keys());
     Ok(Json(json!({
         "slow": slow_commands(&server.config, &server.diagnostics, &access),

@@ -37,7 +37,7 @@ pub async fn run(
     body: Body,
 ) -> Answer {
     let server = console.server()?;
-    let access = Access::of(&console, &server, &browser)?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
     let login = access.login().cloned();
     let login =
         login.ok_or_else(|| Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys."))?;

@@ -26,7 +26,7 @@ pub async fn show(
     Extension(browser): Extension<Browser>,
 ) -> Answer {
     let server = console.server()?;
-    let access = Access::of(&console, &server, &browser)?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
     Ok(Json(json!({
         "user": access.login().map(|login| json::from_bytes(login.last_seen().name())),
         "logged_in": matches!(access, Access::User(_)),

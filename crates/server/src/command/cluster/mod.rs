@@ -357,7 +357,9 @@ fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 /// `CLUSTER SHARDS`
 fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
-        replies::shards(view, Following::of(cx.server()).offset, reply);
+        let server = cx.server();
+        let following = Following::of(server.cluster.as_deref(), &server.primary.feed);
+        replies::shards(view, following.offset, reply);
         Ok(())
     })
 }

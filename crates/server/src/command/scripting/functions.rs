@@ -175,7 +175,9 @@ fn change(
     name: Option<String>,
 ) -> CommandResult {
     cx.offload(reply, move |server, reply| {
-        server.functions.change(server, |libraries| change(server, libraries))?;
+        server
+            .functions
+            .change(&server.data, &server.primary, |libraries| change(server, libraries))?;
         match name {
             Some(name) => reply.bulk(name.as_bytes()),
             None => reply.ok(),

@@ -21,10 +21,9 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, Reachability};
 
 use crate::command::Command;
-use crate::psync::primary::feed::{self, Phase, Progress};
+use crate::psync::primary::feed::{self, Feed, Phase, Progress};
 use crate::psync::replica::LinkState;
 use crate::run::ServerContext;
-use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
     .arity(1)
@@ -66,7 +65,9 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
         reply.integer(followed.offset as i64);
         return Ok(());
     }
-    let Following { offset, mut followers, .. } = Following::of(cx.server());
+    let server = cx.server();
+    let Following { offset, mut followers, .. } =
+        Following::of(server.cluster.as_deref(), &server.primary.feed);
     followers.retain(|follower| follower.has_data);
     reply.array(3);
     reply.bulk(b"master");
@@ -105,10 +106,10 @@ pub(crate) struct Follower {
 }
 
 impl Following {
-    pub(crate) fn of(server: &Server) -> Following {
-        let mut all = server.cluster.as_deref().map(Following::of_nodes).unwrap_or_default();
-        if server.primary.feed.is_on() {
-            let feed = server.primary.feed.status();
+    pub(crate) fn of(cluster: Option<&Clustered>, feed: &Feed) -> Following {
+        let mut all = cluster.map(Following::of_nodes).unwrap_or_default();
+        if feed.is_on() {
+            let feed = feed.status();
             for node in &mut all.followers {
                 node.offset = feed.offset.saturating_sub(all.offset.saturating_sub(node.offset));
             }

@@ -3,23 +3,25 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_cluster::tasks;
+use aryavarth_cluster::{Clustered, tasks};
 use aryavarth_connections::net::tunnel::Link;
-use aryavarth_connections::net::{Message, WorkerHandle};
+use aryavarth_connections::net::{Message, WorkerHandle, Workers};
 use aryavarth_replication::{Messages, Timing};
 
-use super::{pipe, wake};
-use crate::server::Server;
+use super::{Replicated, pipe, wake};
 
-/// Serves the link of a follower, and returns the messages for it. `None` unless this node leads a
-/// replicated server.
-pub(crate) fn accept_link(server: &Server, incoming: Messages) -> Option<Messages> {
-    let replicated = server.replicated.as_ref()?;
+/// Serves the link of a follower, and returns the messages for it. `None` unless this node leads.
+pub(crate) fn accept_link(
+    cluster: &Clustered,
+    replicated: &Replicated,
+    workers: &Workers,
+    incoming: Messages,
+) -> Option<Messages> {
     replicated.leadership.term()?;
     let counted = Arc::clone(&replicated.links);
-    let (link, workers) = (Arc::<Link>::default(), server.workers.all().to_vec());
-    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), server.data.timing());
-    tasks::begin(&server.cluster.as_deref()?.runtime, async move {
+    let (link, workers) = (Arc::<Link>::default(), workers.all().to_vec());
+    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), cluster.timing);
+    tasks::begin(&cluster.runtime, async move {
         serve(&link, incoming, &workers, timing).await;
         wake(&workers, link.close());
         drop(counted);

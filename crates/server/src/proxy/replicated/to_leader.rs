@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_cluster::{Member, clock, tasks};
-use aryavarth_connections::net::WorkerHandle;
+use aryavarth_cluster::{Clustered, Member, clock, tasks};
 use aryavarth_connections::net::tunnel::Link;
+use aryavarth_connections::net::{WorkerHandle, Workers};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
 use super::pipe::{self, LINK_TIMEOUT};
-use super::{Leadership, wake};
-use crate::server::Server;
+use super::{Leadership, Replicated, wake};
 
 /// Delay before the next attempt to open a link.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -49,7 +48,13 @@ struct Surroundings {
 
 impl ToLeader {
     /// The link to `leader`. `None` while it is being opened.
-    pub fn link(&self, server: &Server, leader: NodeId) -> Option<Arc<Link>> {
+    pub fn link(
+        &self,
+        cluster: &Clustered,
+        replicated: &Replicated,
+        workers: &Workers,
+        leader: NodeId,
+    ) -> Option<Arc<Link>> {
         let mut newest = self.0.lock();
         if let Some(known) =
             newest.as_ref().filter(|it| it.leader == leader && !it.link.is_closed())
@@ -57,11 +62,10 @@ impl ToLeader {
         {
             return known.is_open.load(Ordering::Acquire).then(|| Arc::clone(&known.link));
         }
-        let cluster = server.cluster.as_deref()?;
         let surroundings = Surroundings {
             member: Arc::clone(cluster.member()?),
-            leadership: Arc::clone(&server.replicated.as_ref()?.leadership),
-            workers: server.workers.all().to_vec(),
+            leadership: Arc::clone(&replicated.leadership),
+            workers: workers.all().to_vec(),
         };
         let carrier = Carrier {
             leader,

@@ -29,6 +29,7 @@ use aryavarth_connections::clients::Client;
 use aryavarth_connections::net::Transfer;
 use aryavarth_connections::session::Announced;
 
+use crate::proxy::replicated::Replicated;
 use crate::psync::primary::feed::Progress;
 use crate::rdb_files::{Dump, Pieces, start_transfer};
 use crate::server::Server;
@@ -78,12 +79,13 @@ fn send(
     (announced, request): (Announced, Request),
     to: &mut Pieces<'_>,
 ) -> io::Result<()> {
-    let (replica, term) = (client.origin.peer(), led_term(server));
-    let check_term =
-        || match server.replicated.is_none() || term.is_some() && led_term(server) == term {
-            true => Ok(()),
-            false => Err(io::Error::other("the leader has changed")),
-        };
+    let replicated = server.replicated.as_ref();
+    let (replica, term) = (client.origin.peer(), led_term(replicated));
+    let check_term = || match replicated.is_none() || term.is_some() && led_term(replicated) == term
+    {
+        true => Ok(()),
+        false => Err(io::Error::other("the leader has changed")),
+    };
     server.primary.feed.set_term(term);
     match resume::resume(server, client, (announced, &request), to)? {
         Some(offset) => tracing::info!(replica, offset, "replica continues"),
@@ -125,8 +127,8 @@ fn send(
 }
 
 /// The term in which this node leads a replicated server.
-fn led_term(server: &Server) -> Option<Term> {
-    server.replicated.as_ref()?.leadership.term()
+fn led_term(replicated: Option<&Replicated>) -> Option<Term> {
+    replicated?.leadership.term()
 }
 
 /// Takes a snapshot, with the id and the offset of the feed at that moment.

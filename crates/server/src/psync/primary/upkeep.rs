@@ -9,12 +9,13 @@ use std::time::Duration;
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::{JobDone, Message};
 use aryavarth_connections::notify::expired_keys;
+use aryavarth_data::Data;
 use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
-use crate::psync::primary::feed::Wait;
+use crate::psync::primary::feed::{Feed, Wait};
 use crate::server::Server;
 
 /// Interval between checks of what sends no notification: commits, and further expired keys.
@@ -39,7 +40,7 @@ fn run(server: &Server) {
         waits.extend(server.primary.feed.await_news(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
-        store_messages(server);
+        store_messages(&server.data, &server.primary.feed);
         let (has_more, now) =
             (expired_keys::describe_some(&server.data, &server.notifier), clock::monotonic());
         let pauses = waits.iter().map(|wait| match wait.offset {
@@ -53,16 +54,15 @@ fn run(server: &Server) {
 }
 
 /// Commits the messages of a stored feed. Those that arrive meanwhile share the next batch.
-fn store_messages(server: &Server) {
-    let feed = &server.primary.feed;
+fn store_messages(data: &Data, feed: &Feed) {
     if feed.has_messages()
-        && let Some(mut state) = feed.lock_queue(&server.data)
+        && let Some(mut state) = feed.lock_queue(data)
         // `SWAPDB` allows no other write of the stream's head.
         && !state.locks().cover_all()
         && let Some(note) = feed.take_messages()
     {
-        let batch = Bookkeeping::propose(&server.data, state, |it| it.propose_head(vec![note]));
-        if let Err(error) = batch.commit(&server.data) {
+        let batch = Bookkeeping::propose(data, state, |it| it.propose_head(vec![note]));
+        if let Err(error) = batch.commit(data) {
             tracing::debug!(%error, "messages for replicas lost");
         }
     }
@@ -110,7 +110,7 @@ impl Checks {
         }
         self.last_check = now;
         let was_on = server.primary.feed.is_on();
-        server.primary.feed.set_term(led_term(server));
+        server.primary.feed.set_term(led_term(server.replicated.as_ref()));
         server.functions.describe(&server.data, &server.primary);
         let budget = server.data.memory.budget(server.config.hot().clients_memory());
         let checked = server.primary.feed.check(budget.limit);

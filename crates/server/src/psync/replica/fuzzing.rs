@@ -3,6 +3,7 @@
 use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
 
+use aryavarth::KvStore;
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::append_only::Commands;
 use aryavarth_values::rdb::RdbReader;
@@ -12,7 +13,6 @@ use super::expiry::Pace;
 use super::link::{Answer, Conversation, Link};
 use super::{Master, Source};
 use crate::rdb_files::command_for;
-use crate::server::Server;
 
 /// Answers in short pieces, whatever it is asked.
 struct Recorded(Cursor<Vec<u8>>);
@@ -46,11 +46,15 @@ pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
 }
 
 /// The commands of the snapshot and of the stream of a master, and their number.
-pub(crate) fn follow(server: &Server, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
+pub(crate) fn follow(
+    store: &KvStore,
+    config: &LiveConfig,
+    answers: &[u8],
+) -> Option<(Vec<u8>, u64)> {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
-    let pace = Pace::new(server.data.store.clone());
-    let mut input = Link::over(stream, &master, &server.config.current(), pace).ok()?;
+    let pace = Pace::new(store.clone());
+    let mut input = Link::over(stream, &master, &config.current(), pace).ok()?;
     let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
     if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;

@@ -30,9 +30,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use aryavarth::Term;
-use aryavarth_connections::clients::UnblockReply;
-use aryavarth_data::Data;
+use aryavarth::{KvStore, Term};
+use aryavarth_connections::clients::{Clients, UnblockReply};
+use aryavarth_connections::net::Workers;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
 
 use crate::psync::replica::state::Replica;
@@ -97,7 +97,7 @@ fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
     }
     server.replica.stop_locked(&mut thread);
     server.config.set_replicaof(Some(source.clone()));
-    refuse_writes(server, &source);
+    refuse_writes(&server.replica, &server.clients, &server.workers, &source);
     start(server, &mut thread, source, None).map_err(CommandError::because)
 }
 
@@ -112,21 +112,21 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     replacement::await_discarded(server);
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
-    accept_writes(&server.data, &server.replica);
+    accept_writes(&server.data.store, &server.replica);
     let offset = before.offset();
     tracing::info!(source = %before.source, offset, "independent: clients can write");
     Ok(())
 }
 
-fn refuse_writes(server: &Server, source: &Source) {
-    server.replica.refuses_writes.store(true, Ordering::Relaxed);
-    for client in server.clients.all() {
-        server.workers.unblock(&client, UnblockReply::StateChanged);
+fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source: &Source) {
+    replica.refuses_writes.store(true, Ordering::Relaxed);
+    for client in clients.all() {
+        workers.unblock(&client, UnblockReply::StateChanged);
     }
     tracing::info!(%source, "replica of a Redis: clients can only read");
 }
 
-fn accept_writes(data: &Data, replica: &Replica) {
-    expiry::release(&data.store);
+fn accept_writes(store: &KvStore, replica: &Replica) {
+    expiry::release(store);
     replica.refuses_writes.store(false, Ordering::Relaxed);
 }

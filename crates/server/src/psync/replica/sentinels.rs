@@ -11,7 +11,6 @@ use aryavarth_settings::LiveConfig;
 
 use super::{Following, Source, discovery};
 use crate::psync::replica::state::Replica;
-use crate::server::Server;
 
 /// The channel to which each Sentinel subscribes on each server.
 pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
@@ -38,12 +37,17 @@ pub(crate) fn priority(
 ///
 /// # Errors
 /// The reason why it may not.
-pub(crate) fn may_assign(server: &Server, source: &Source) -> Result<(), &'static str> {
-    let why = match server.replica.following() {
-        _ if server.cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
-        Some(following) if is_controlled(server.cluster.as_deref(), &following) => return Ok(()),
+pub(crate) fn may_assign(
+    cluster: Option<&Clustered>,
+    replica: &Replica,
+    config: &LiveConfig,
+    source: &Source,
+) -> Result<(), &'static str> {
+    let why = match replica.following() {
+        _ if cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
+        Some(following) if is_controlled(cluster, &following) => return Ok(()),
         Some(_) => "this replica finds its master itself",
-        None if discovery::is_aryavarth(source, &server.config.current()) => return Ok(()),
+        None if discovery::is_aryavarth(source, &config.current()) => return Ok(()),
         None => {
             "the new master is unreachable or a Redis, whose data may be older; to replace the data \
              here, send REPLICAOF outside of a transaction"

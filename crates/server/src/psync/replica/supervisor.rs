@@ -102,7 +102,7 @@ impl Supervisor<'_> {
         let Some(shared) = ClusterMark::of(self.cluster) else {
             if server.replica.refuses_writes() {
                 self.assign(None);
-                super::accept_writes(&server.data, &server.replica);
+                super::accept_writes(&server.data.store, &server.replica);
                 tracing::info!("independent: clients can write");
             }
             return IDLE_TICK;
@@ -112,7 +112,7 @@ impl Supervisor<'_> {
         self.assign(duty.map(|term| (shared.source.clone(), term)));
         if !server.replica.refuses_writes() {
             expiry::hold(&server.data.store);
-            super::refuse_writes(server, &shared.source);
+            super::refuse_writes(&server.replica, &server.clients, &server.workers, &shared.source);
         }
         let outcome = match (term, shared.pace) {
             (Some(_), Pace::Ending) => self.end(&shared),

@@ -99,7 +99,7 @@ impl LongTransaction {
         reply: &mut Reply<'_>,
     ) -> Result<(Option<BatchId>, Vec<Publication>), CommandError> {
         let (watched, flag) = &self.watched;
-        if !are_unchanged(&server.data, watched, flag, server.data.store.now()) {
+        if !are_unchanged(&server.data.write_queues, watched, flag, server.data.store.now()) {
             reply.null_array();
             return Ok((None, Vec::new()));
         }

@@ -7,8 +7,6 @@
 //! `REPLICAOF` waits for the writes of the old source, so it must hold neither a worker nor a queue.
 //! The other commands use no keys, so they need no lock.
 
-use std::sync::Arc;
-
 use aryavarth_acl::spec::Spec;
 use aryavarth_connections::session::Transaction;
 use aryavarth_data::error::CommandResult;
@@ -19,7 +17,6 @@ use super::{aborted, run_all};
 use crate::psync::replica::{Source, sentinels};
 use crate::run::detached::Detached;
 use crate::run::{Resolver, ServerContext};
-use crate::server::Server;
 
 fn changes_role(spec: &Spec) -> bool {
     matches!(spec.full_name, "replicaof" | "slaveof")
@@ -43,7 +40,12 @@ pub(super) fn start(
 ) -> CommandResult {
     let detached = Detached::of(cx);
     cx.offload(reply, move |server, reply| {
-        admit(server, &transaction)?;
+        // Refuses the whole transaction if it comes from Sentinels that must not control this server.
+        let cluster = server.cluster.as_deref();
+        for source in new_sources(&transaction) {
+            sentinels::may_assign(cluster, &server.replica, &server.config, &source)
+                .map_err(aborted)?;
+        }
         let run = |cx: &mut ServerContext<'_, '_>| {
             cx.turn.may_change_role = true;
             run_all(cx, &transaction, resolver, reply)
@@ -52,13 +54,10 @@ pub(super) fn start(
     })
 }
 
-/// Refuses the whole transaction if it comes from Sentinels that must not control this server.
-fn admit(server: &Arc<Server>, transaction: &Transaction) -> CommandResult {
-    for (_, args) in transaction.commands().filter(|(spec, _)| changes_role(spec)) {
+/// The servers that the transaction orders this one to follow.
+fn new_sources(transaction: &Transaction) -> impl Iterator<Item = Source> {
+    transaction.commands().filter(|(spec, _)| changes_role(spec)).filter_map(|(_, args)| {
         let words = [&args[1], &args[2]].map(String::from_utf8_lossy);
-        if let Some(source) = Source::parse(&words.join(" ")) {
-            sentinels::may_assign(server, &source).map_err(aborted)?;
-        }
-    }
-    Ok(())
+        Source::parse(&words.join(" "))
+    })
 }

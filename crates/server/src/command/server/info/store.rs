@@ -95,7 +95,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 
 /// `# Replication`: in a cluster, the followers of the shards that this node leads.
 pub(super) fn replication(page: &mut Page, server: &Server) {
-    let mut following = Following::of(server);
+    let mut following = Following::of(server.cluster.as_deref(), &server.primary.feed);
     page.heading("Replication");
     let source_here = server.replica.following();
     let is_followed_elsewhere = server.replica.refuses_writes() && source_here.is_none();
