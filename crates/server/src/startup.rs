@@ -176,7 +176,10 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     }
     schedule::inherit_save_points(&mut config);
     if config.cluster == Switch::Yes {
-        let prepare = |server: &Server| own_files::mark_outdated(&server.config.current());
+        let prepare = |server: &Server| {
+            own_files::mark_outdated(&server.config.current());
+            schedule::prepare(server);
+        };
         let mut running = launch(disk, config, sources, start, prepare)?;
         running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
         return Ok(running);
@@ -194,13 +197,14 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
         } else {
             own_files::mark_outdated(&server.config.current());
         }
-        server.replica.refuses_writes.store(source.is_some(), std::sync::atomic::Ordering::Relaxed);
+        schedule::prepare(server);
+        if let Some(source) = source {
+            replica::prepare(server, source);
+        }
     })?;
     let server = Arc::clone(&running.server);
     running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
-    if let Some(source) = source {
-        replica::resume(&server, source).map_err(Error::io("resume as a replica"))?;
-    }
+    replica::resume(&server).map_err(Error::io("resume as a replica"))?;
     if let Some(found) = found {
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
         let load = thread.spawn(move || match rdb_files::load(&server, &found) {

@@ -45,11 +45,8 @@ pub(crate) fn inherit_save_points(config: &mut Config) {
     }
 }
 
-/// Starts the thread that saves at the points. From now on, the server writes RDB files.
-///
-/// # Errors
-/// If there are too many threads.
-pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+/// From now on, the server writes RDB files. Must be called before clients are served.
+pub(crate) fn prepare(server: &Server) {
     let config = server.config.current();
     let path = dump_path(&config);
     let saved = match Header::of(&path).sequence {
@@ -65,6 +62,13 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
     server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
+}
+
+/// Starts the thread that saves at the points.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         let mut pause = TICK;

@@ -5,8 +5,9 @@ mod resuming;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{eventually, free_port};
 use redis::{Connection, FromRedisValue};
 
 use super::service::{Service, TIMEOUT, is_closed};
@@ -291,4 +292,31 @@ fn a_replica_that_may_lack_a_module_is_refused() {
     let () = run(&mut user, "BF.ADD new a");
     replica.expect("SELECT 0, BF.MADD filter b, MULTI, DEL new");
     replica.expect("BF.INSERT new CAPACITY 100 ERROR 0.01 EXPANSION 2 ITEMS a, EXEC");
+}
+
+/// The answer to a `PSYNC` that is sent as soon as the port is open.
+fn first_answer(port: u16) -> String {
+    let connected = (0..TIMEOUT.as_millis()).find_map(|_| {
+        std::thread::sleep(Duration::from_millis(1));
+        TcpStream::connect(("127.0.0.1", port)).ok()
+    });
+    let stream = connected.unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut replica = Replica { input: BufReader::new(stream), id: String::new(), offset: 0 };
+    replica.send("PSYNC ? -1");
+    std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty()).unwrap()
+}
+
+#[test]
+fn the_first_client_finds_the_server_in_its_role() {
+    for is_replica in [false, true].repeat(5) {
+        let port = free_port("127.0.0.1");
+        let (number, early) = (port.to_string(), std::thread::spawn(move || first_answer(port)));
+        let mut settings = vec![("port", number.as_str())];
+        settings.extend(is_replica.then_some(("replicaof", "127.0.0.1 1")));
+        let _service = Service::start(&settings);
+        let answer = early.join().unwrap();
+        let wanted = if is_replica { "-NOMASTERLINK" } else { "+FULLRESYNC" };
+        assert!(answer.starts_with(wanted), "{answer}");
+    }
 }

@@ -40,12 +40,22 @@ pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Sour
 use crate::replacement;
 use crate::server::Server;
 
-/// Follows the source of a single server that starts.
+/// Makes a single server a replica of the source in its settings. Must be called before clients are served.
+pub(crate) fn prepare(server: &Server, source: Source) {
+    server.replica.refuses_writes.store(true, Ordering::Relaxed);
+    set_source(server, source, None);
+}
+
+/// Begins to follow the source of [`prepare`], unless a client has sent `REPLICAOF` since.
 ///
 /// # Errors
-/// If no thread can start.
-pub(crate) fn resume(server: &Arc<Server>, source: Source) -> io::Result<()> {
-    start(server, &mut server.replica.thread.lock(), source, None)
+/// If there are too many threads.
+pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
+    let mut thread = server.replica.thread.lock();
+    if let Some(following) = server.replica.following().filter(|_| thread.is_none()) {
+        *thread = Some(spawn(server, following)?);
+    }
+    Ok(())
 }
 
 fn start(
@@ -54,13 +64,21 @@ fn start(
     source: Source,
     term: Option<Term>,
 ) -> io::Result<()> {
+    *thread = Some(spawn(server, set_source(server, source, term))?);
+    Ok(())
+}
+
+fn set_source(server: &Server, source: Source, term: Option<Term>) -> Arc<Following> {
     let following = Arc::new(Following::new(source, term));
     expiry::hold(&server.data.store);
     *server.replica.following.lock() = Some(Arc::clone(&following));
+    following
+}
+
+fn spawn(server: &Arc<Server>, following: Arc<Following>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
-    *thread = Some(builder.spawn(move || round::run(&server, &following))?);
-    Ok(())
+    builder.spawn(move || round::run(&server, &following))
 }
 
 /// What `REPLICAOF` asks for.
