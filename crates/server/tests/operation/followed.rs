@@ -320,3 +320,24 @@ fn the_first_client_finds_the_server_in_its_role() {
         assert!(answer.starts_with(wanted), "{answer}");
     }
 }
+
+#[test]
+fn a_replica_that_sends_sync_needs_no_acknowledgements() {
+    let service = Service::start(&[("repl-timeout", "1")]);
+    let mut user = client(&service);
+    let mut replica =
+        Replica { input: BufReader::new(service.connect()), id: String::new(), offset: 0 };
+    replica.send("REPLCONF capa eof");
+    assert_eq!(replica.line(), "+OK");
+    replica.send("SYNC");
+    let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
+    let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+    replica.input.read_exact(&mut snapshot).unwrap();
+    let () = run(&mut user, "SET a 1");
+    replica.expect("SELECT 0, SET a 1");
+    // One acknowledgement promises no further ones.
+    replica.acknowledge();
+    std::thread::sleep(Duration::from_millis(1500));
+    let () = run(&mut user, "SET b 2");
+    replica.expect("SET b 2");
+}

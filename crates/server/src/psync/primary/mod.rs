@@ -52,12 +52,15 @@ pub(crate) enum Request {
 pub(crate) fn serve(
     server: &Arc<Server>,
     client: &Arc<Client>,
-    (announced, host): (Announced, Option<Box<str>>),
+    (mut announced, host): (Announced, Option<Box<str>>),
     request: Request,
 ) -> io::Result<Transfer> {
     upkeep::start(server)?;
     let mut progress = Progress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
+    // After `SYNC`, Redis sends no `REPLCONF ACK`, for which a snapshot with an end mark would wait.
+    progress.acknowledges = matches!(request, Request::After { .. });
+    announced.finds_end &= progress.acknowledges;
     if !server.primary.feed.admit(progress) {
         return Err(io::Error::other("too many replicas follow this server"));
     }

@@ -46,6 +46,8 @@ pub(crate) struct Progress {
     /// See [`Announced::format`](aryavarth_connections::session::Announced::format).
     pub(super) format: Option<Format>,
     pub phase: Phase,
+    /// Whether it must send `REPLCONF ACK` within `repl-timeout`.
+    pub acknowledges: bool,
     /// The offset up to which its thread has taken the stream.
     pub(super) sent: u64,
     /// The offset that it has acknowledged last, and when, by the monotonic clock.
@@ -60,6 +62,7 @@ impl Progress {
             port,
             format,
             phase: Phase::Admitted,
+            acknowledges: true,
             sent: 0,
             acknowledged: None,
         }
@@ -149,7 +152,7 @@ impl Feed {
             let silence = match replica.phase {
                 // It sends empty lines while it loads.
                 Phase::Loading => Some(replica.client.idle()),
-                Phase::Online => replica.silence(),
+                Phase::Online if replica.acknowledges => replica.silence(),
                 _ => None,
             };
             if silence.is_some_and(|silence| silence > settings.timeout) {
