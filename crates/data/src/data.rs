@@ -131,6 +131,11 @@ impl Data {
         self.changes.as_ref().filter(|stream| stream.is_on())
     }
 
+    /// Whether the store may have a change stream, even if this server does not record its changes.
+    pub fn may_have_change_stream(&self) -> bool {
+        self.changes.is_some()
+    }
+
     /// `maxmemory-clients`, as far as it applies to the requests of `sender`.
     #[inline]
     fn clients_memory(&self, sender: Sender) -> Option<usize> {

@@ -107,7 +107,14 @@ fn swap_keyspaces(
         data.await_commit(proposed)
     };
     primary.feed.described_as(std::slice::from_ref(description), || {
-        let Some(stream) = data.change_stream() else { return exchange() };
+        let Some(stream) = data.change_stream() else {
+            if data.may_have_change_stream() {
+                // Removes the head, so that a later run with `changes-keep` reports the gap.
+                let proposed = data.write_queues.of(QueueId::FIRST).lock().propose_head(Vec::new());
+                data.await_commit(proposed)?;
+            }
+            return exchange();
+        };
         let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
         commit(before, Vec::new())?;
         exchange()?;

@@ -146,6 +146,22 @@ fn writes_of_a_run_that_recorded_nothing_are_reported_as_a_gap() {
 }
 
 #[test]
+fn unrecorded_commands_on_whole_databases_are_reported_as_a_gap() {
+    for line in ["SWAPDB 0 1", "FLUSHDB", "FLUSHALL"] {
+        let disk = SimDisk::new();
+        let machine = start(&disk, HOUR);
+        run(&mut machine.client(), "SET a 1").unwrap();
+        let position = now(&mut machine.client());
+        drop(machine);
+        let machine = start(&disk, Duration::ZERO);
+        run(&mut machine.client(), line).unwrap();
+        drop(machine);
+        let machine = start(&disk, HOUR);
+        assert_lost(&mut machine.client(), &position);
+    }
+}
+
+#[test]
 fn changes_expire_and_an_idle_consumer_keeps_its_position() {
     let disk = SimDisk::new();
     let machine = start(&disk, HOUR);

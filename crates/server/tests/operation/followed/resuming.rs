@@ -112,6 +112,9 @@ fn a_replica_with_a_write_that_the_store_lacks_gets_a_snapshot() {
 fn a_replica_does_not_resume_across_a_write_that_it_cannot_get() {
     for (keep, lines) in [
         ("0s", "SET b 2"),
+        ("0s", "SWAPDB 0 1"),
+        ("0s", "FLUSHDB"),
+        ("0s", "FLUSHALL"),
         ("1h", "BF.ADD f a"),
         ("1h", "HSET h f 1, HEXPIRE h 1000 FIELDS 1 f, DEL h"),
     ] {
