@@ -41,6 +41,8 @@ const TOO_MANY_ACCESSES: CommandError = CommandError::text(
 );
 const BAD_LENGTH: CommandError =
     CommandError::text("ERR a value of this type can neither shrink nor exceed 511 MiB");
+const ABOVE_MAXMEMORY: CommandError =
+    CommandError::text("OOM command not allowed when the value alone would exceed 'maxmemory'.");
 
 /// A key that has a value of the type `T`, or none.
 pub struct ValueAt<'h, 'c, 's, T> {
@@ -128,6 +130,13 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         let (body_length, state) = (state.body_length(), &state.encode());
         if !(stored_length..=MAX_BODY).contains(&body_length) {
             return Err(BAD_LENGTH);
+        }
+        if body_length > stored_length && !cx.caller.sender.is_trusted() {
+            // The eviction would remove all other keys, and then this one.
+            let limit = cx.data().config.current().maxmemory.0;
+            if limit > 0 && body_length as u64 > limit {
+                return Err(ABOVE_MAXMEMORY);
+            }
         }
         let header = Header { module_type: ModuleType::of::<T>(), body_length, state };
         let events = [(KeyEvents::MODULE, event)];

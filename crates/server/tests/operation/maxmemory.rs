@@ -117,6 +117,20 @@ fn lists_count_no_more_than_in_redis() {
 }
 
 #[test]
+fn a_filter_that_alone_exceeds_the_limit_is_refused() {
+    let (_service, mut client) = start("5mb", "allkeys-lru");
+    run::<()>(&mut client, "BF.RESERVE grows 0.01 1000 EXPANSION 32768");
+    let items: Vec<String> = (0..1100).map(|number| number.to_string()).collect();
+    let growth = format!("BF.MADD grows {}", items.join(" "));
+    for line in ["BF.INSERT f CAPACITY 76000000 ITEMS a", "BF.RESERVE f 0.01 76000000", &growth] {
+        let refused = redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).exec(&mut client);
+        assert_eq!(refused.unwrap_err().code(), Some("OOM"), "{line:.60}");
+    }
+    assert_eq!(run::<Vec<String>>(&mut client, "KEYS *"), ["grows"]);
+    assert_eq!(run::<u32>(&mut client, "BF.CARD grows"), 0);
+}
+
+#[test]
 fn deleted_collections_evict_nothing() {
     let (_service, mut client) = start("2mb", "allkeys-lru");
     each(&mut client, 0..2000, &format!("SET other# {}", text(100)));
