@@ -22,13 +22,16 @@ mod commands;
 mod stream;
 
 use aryavarth::Effect;
-use aryavarth_resp::cmd;
+use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
+use aryavarth_values::elements::CollectionId;
+use aryavarth_values::module::{CHUNKS, Header};
 use aryavarth_values::types::{self, ValueType, is_module, is_root};
 use aryavarth_write_path::Commands;
 
 pub(super) use self::commands::Description;
 use super::context::Value;
+use super::elements::Elements;
 use crate::Context;
 use crate::changes::records;
 use crate::error::CommandError;
@@ -231,6 +234,28 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
 
 /// As [`whole`], for the large collection with this root.
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
+    if let Some(commands) = sparse(cx, key, root) {
+        let described = Description::of(cx, key, |it| {
+            commands.into_iter().for_each(|command| it.add(command));
+            if root.expires_at.is_some() {
+                it.set_deadline(root.expires_at);
+            }
+        });
+        return described.ok()?;
+    }
     let packed = cx.collections().packed(root).ok()?;
     Description::of(cx, key, |it| it.replace(packed.effect())).ok()?
+}
+
+/// The commands that load the stored chunks of a module type, if they are shorter than its whole value.
+fn sparse(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Vec<Command>> {
+    if !is_module(root.tag) {
+        return None;
+    }
+    let header = Header::of_root(&root.bytes)?;
+    let mut chunks = Elements::in_parts(cx, CollectionId::of_root(&root.bytes)?, CHUNKS);
+    if !header.has_short_commands(key, chunks.len().ok()?) {
+        return None;
+    }
+    header.commands(key, &chunks.all().ok()?)
 }

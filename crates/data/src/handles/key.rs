@@ -162,7 +162,7 @@ impl KeyAt<'_, '_, '_> {
             return Ok(false);
         }
         if is_module(value.tag) && is_root(value.tag) && changes::are_wanted(cx) {
-            // Replicas get the whole value, however few chunks it has.
+            // Replicas may get the whole value, and it is too late to change threads by then.
             cx.work().expect_bytes(Header::of_root(&value.bytes).ok_or(MALFORMED)?.body_length)?;
         }
         let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };

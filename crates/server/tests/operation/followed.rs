@@ -341,3 +341,33 @@ fn a_replica_that_sends_sync_needs_no_acknowledgements() {
     let () = run(&mut user, "SET b 2");
     replica.expect("SET b 2");
 }
+
+#[test]
+fn the_copy_of_a_nearly_empty_filter_is_described_by_its_chunks() {
+    let (service, follower) = (Service::start(&[("changes-keep", "1h")]), Service::start(&[]));
+    let (mut user, mut reader) = (client(&service), client(&follower));
+    let () = run(&mut reader, &format!("REPLICAOF 127.0.0.1 {}", service.port));
+    eventually("the replica follows", || info(&mut reader, "master_link_status") == "up");
+    let items: Vec<String> = (0..110).map(|number| number.to_string()).collect();
+    for line in [
+        "BF.RESERVE large 0.01 76000000",
+        "BF.ADD large item",
+        "EXPIRE large 10000",
+        "COPY large large2",
+        // Its first chunk belongs to both layers.
+        "BF.RESERVE layers 0.01 100 EXPANSION 10000",
+        &format!("BF.MADD layers {}", items.join(" ")),
+        "COPY layers layers2",
+    ] {
+        let _: redis::Value = run(&mut user, line);
+    }
+    let changes = format!("{:?}", run::<redis::Value>(&mut user, "CHANGES 0"));
+    assert!(changes.contains("BF.LOADCHUNK"));
+    assert!(!changes.contains("CHANGED") && !changes.contains("RESTORE"));
+    eventually("the copies have arrived", || run::<u8>(&mut reader, "EXISTS layers2") == 1);
+    assert_eq!(run::<u8>(&mut user, "WAIT 1 20000"), 1);
+    assert_eq!(run::<u8>(&mut reader, "BF.EXISTS large2 item"), 1);
+    assert!(run::<i64>(&mut reader, "TTL large2") > 0);
+    let original: Vec<u8> = run(&mut user, "DUMP layers");
+    assert!(run::<Vec<u8>>(&mut reader, "DUMP layers2") == original);
+}

@@ -55,6 +55,7 @@ pub trait DataType: Sized {
 
 /// Commands of a type that build a value in pieces. The key is the first argument of each, and has no
 /// flag `access`: a restore into a running server refuses commands that may return data.
+/// Replicas also get them, so their names need the dot by which the server recognizes a module.
 #[derive(Clone, Copy, Debug)]
 pub struct Loader {
     /// Gives a missing key this state, and a body of zeros.

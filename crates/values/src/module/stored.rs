@@ -8,11 +8,14 @@
 //!
 //! A missing chunk consists of zeros. So a new body of any length takes no room.
 
+use aryavarth_resp::{Command, cmd};
+
 use crate::elements::{
     CollectionId, Element, ElementRef, MainParts, Part, Put, Scattered, position, position_suffix,
     root,
 };
 use crate::packing::{read_length, write_number};
+use crate::rdb::{self, ModuleField};
 use crate::types::ModuleType;
 
 /// Length of a chunk, in bytes. Less than that of strings, as one command changes many distant bits.
@@ -22,6 +25,8 @@ pub const CHUNKS: MainParts = MainParts::only(Part::Body);
 pub const LONGEST_INLINE: usize = 4 << 10;
 /// Maximum length of a body, in bytes. A packed value, and the payload of `DUMP`, stay below 512 MiB.
 pub const MAX_BODY: usize = 511 << 20;
+/// Approximate length of a loader's command besides its key and its chunk, in bytes.
+const COMMAND_OVERHEAD: usize = 64;
 
 /// A value without the bytes of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +83,32 @@ impl<'a> Header<'a> {
     pub fn gather(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
         self.pack(|body| chunks.try_for_each(|it| copy_chunk(it.borrowed(), 0, body)).ok_or(()))
             .ok()
+    }
+
+    /// Whether the type has [commands](Header::commands) for so many chunks that are shorter than the body.
+    pub fn has_short_commands(self, key: &[u8], chunks: u64) -> bool {
+        let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
+        self.module_type.functions().loader.is_some() && length < self.body_length as u64
+    }
+
+    /// The commands that give `key` the value with these chunks, which must be in order. `None` if the type
+    /// has no loader, or the value is malformed.
+    pub fn commands(self, key: &[u8], chunks: &[Element]) -> Option<Vec<Command>> {
+        let loader = self.module_type.functions().loader.filter(|_| self.is_valid())?;
+        let starts = chunks.iter().map(|it| chunk_start(it.borrowed()));
+        let starts = starts.collect::<Option<Vec<usize>>>()?;
+        let mut commands = vec![cmd("DEL").arg(key), (loader.create)(key, self.state)];
+        for field in rdb::module::fields(self) {
+            let ModuleField::Body(range) = field else { continue };
+            // A chunk may belong to several fields.
+            let first = starts.partition_point(|start| *start + CHUNK <= range.start);
+            let end = starts.partition_point(|start| *start < range.end);
+            for (&start, chunk) in starts.iter().zip(chunks).take(end).skip(first) {
+                let (from, to) = (start.max(range.start), (start + CHUNK).min(range.end));
+                commands.push((loader.fill)(key, from, &chunk.value[from - start..to - start]));
+            }
+        }
+        Some(commands)
     }
 }
 
