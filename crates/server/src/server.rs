@@ -248,6 +248,7 @@ impl Server {
         self.clients.over_query_limit.store(0, Ordering::Relaxed);
         self.clients.eviction.evicted.store(0, Ordering::Relaxed);
         self.data.eviction.evicted.store(0, Ordering::Relaxed);
+        self.primary.syncs.reset();
     }
 
     // --- who may write ---

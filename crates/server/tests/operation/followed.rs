@@ -371,3 +371,19 @@ fn the_copy_of_a_nearly_empty_filter_is_described_by_its_chunks() {
     let original: Vec<u8> = run(&mut user, "DUMP layers");
     assert!(run::<Vec<u8>>(&mut reader, "DUMP layers2") == original);
 }
+
+#[test]
+fn synchronizations_are_counted_until_a_reset() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    let counts = |user: &mut Connection| {
+        ["sync_full", "sync_partial_ok", "sync_partial_err"].map(|name| info(user, name))
+    };
+    let first = Replica::begin(&service);
+    assert_eq!(counts(&mut user), ["1", "0", "0"]);
+    let _resumed = Replica::connect(&service, &format!("{} {}", first.id, first.offset + 1));
+    let _unknown = Replica::connect(&service, &format!("{} 1", "0".repeat(40)));
+    eventually("both are counted", || counts(&mut user) == ["2", "1", "1"]);
+    let () = run(&mut user, "CONFIG RESETSTAT");
+    assert_eq!(counts(&mut user), ["0", "0", "0"]);
+}

@@ -22,6 +22,7 @@ mod upkeep;
 
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
@@ -90,9 +91,17 @@ fn send(
         false => Err(io::Error::other("the leader has changed")),
     };
     server.primary.feed.set_term(term);
+    let syncs = &server.primary.syncs;
     match resume::resume(server, client, (announced, &request), to)? {
-        Some(offset) => tracing::info!(replica, offset, "replica continues"),
+        Some(offset) => {
+            syncs.resumed.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(replica, offset, "replica continues");
+        }
         None => {
+            if matches!(&request, Request::After { id, .. } if id.as_slice() != b"?") {
+                syncs.not_resumed.fetch_add(1, Ordering::Relaxed);
+            }
+            syncs.full.fetch_add(1, Ordering::Relaxed);
             let (dump, (id, offset)) = begin(server, client)?;
             let format = snapshot::format(&server.data, announced, &dump, to)?;
             check_term()?;

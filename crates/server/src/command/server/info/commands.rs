@@ -29,9 +29,9 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("instantaneous_input_kbps", format_args!("{:.2}", rates.received / 1024.0));
     page.line("instantaneous_output_kbps", format_args!("{:.2}", rates.sent / 1024.0));
     page.line("rejected_connections", load(&server.clients.refused));
-    page.line("sync_full", 0);
-    page.line("sync_partial_ok", 0);
-    page.line("sync_partial_err", 0);
+    page.line("sync_full", load(&server.primary.syncs.full));
+    page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
+    page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
     page.line("expired_keys", stats.expired(store.expired_keys));
     page.line("evicted_keys", load(&server.data.eviction.evicted));
     page.line("evicted_clients", load(&server.clients.eviction.evicted));
