@@ -100,8 +100,18 @@ impl Commands {
         Some(if line.ends_with(char::is_whitespace) { hint } else { format!(" {hint}") })
     }
 
-    /// The help text for a command. `None` if there is no such command.
+    /// The help text for a command, or for all commands of a `@group`. `None` if there is none.
     pub fn help(&self, words: &[&str]) -> Option<String> {
+        if let Some(group) = words.first()?.strip_prefix('@') {
+            // The ACL category of Bloom filters has another name than their group.
+            let group = if group.eq_ignore_ascii_case("bloom") { "bf" } else { group };
+            let members = self.commands.iter().filter(|(name, it)| {
+                !name.starts_with('@') && it.group.eq_ignore_ascii_case(group)
+            });
+            let help: String =
+                members.filter_map(|(name, _)| self.help(&[name.as_str()])).collect();
+            return Some(help).filter(|help| !help.is_empty());
+        }
         let (documentation, used) = self.find(words)?;
         let name = words[..used].join(" ").to_ascii_uppercase();
         let mut help = format!("\n  {name}");
@@ -308,6 +318,8 @@ mod tests {
         assert_eq!(help, "\n  GET key\n  summary: Get it\n  group: string\n");
         assert!(commands().help(&["config"]).unwrap().contains("CONFIG GET"));
         assert_eq!(commands().help(&["nothing"]), None);
+        assert!(commands().help(&["@string"]).unwrap().contains(&help));
+        assert_eq!(commands().help(&["@nothing"]), None);
     }
 
     #[test]
