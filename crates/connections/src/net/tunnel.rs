@@ -7,7 +7,7 @@
 //!  client ═ connection ─ Tunnel ─┴ Link ═ frames ═ Link ┴─ Tunnel
 //! ```
 //!
-//! `server/replicated` moves the frames between the nodes.
+//! The server's `proxy/replicated` moves the frames between the nodes.
 //!
 //! # Invariants
 //! - Bytes arrive in order and at most once. Nothing is sent again: if a link fails, its tunnels end.
