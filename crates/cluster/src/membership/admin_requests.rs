@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::member::Member;
 use crate::membership::removal::{self, Copies};
+use crate::meta_group::MetaGroup;
 use crate::node::ClusterNode;
 use crate::peers::messages::{Action, AdminRequest, PeerRequest, PeerResponse};
 use crate::placement::reconciler;
@@ -83,7 +84,7 @@ pub(crate) async fn execute_admin_request(
         AdminRequest::Failover { shard, from } => {
             fail_over(member, &topology, ShardId(shard), NodeId(from)).await
         }
-        AdminRequest::Rebalance => unpin(member, &topology).await,
+        AdminRequest::Rebalance => unpin(&member.meta, &topology).await,
         AdminRequest::ReplicationFactor(factor) => {
             let factor = ReplicationFactor::new(factor)?;
             member.meta.log(&Change::SetReplicationFactor(factor)).await
@@ -181,12 +182,12 @@ async fn fail_over(
     Err(refusal)
 }
 
-async fn unpin(member: &Member, topology: &Topology) -> Result<(), NodeError> {
+async fn unpin(meta: &MetaGroup, topology: &Topology) -> Result<(), NodeError> {
     for (shard, group) in topology.groups() {
         if group.pinned.is_some() {
-            member.meta.log(&Change::PinLeader { shard, leader: None }).await?;
+            meta.log(&Change::PinLeader { shard, leader: None }).await?;
         }
     }
-    member.meta.reconcile_now.notify_one();
+    meta.reconcile_now.notify_one();
     Ok(())
 }

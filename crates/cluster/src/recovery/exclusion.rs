@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use aryavarth_replication::Node;
 use aryavarth_topology::{Change, ClusterId, NodeId, NodeSet, NodeState, Topology};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -64,8 +65,8 @@ pub(crate) fn next_node(topology: &Topology) -> NodeId {
 }
 
 /// The changes that exclude the same nodes in the topology as on this node.
-pub(super) fn changes(member: &Member, topology: &Topology) -> Vec<Change> {
-    let excluded = &member.node.roster().excluded() | &of(topology);
+pub(super) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
+    let excluded = &node.roster().excluded() | &of(topology);
     let set = |name: &str, value| Change::SetSetting { name: name.to_owned(), value: Some(value) };
     let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
     // The old backups may have writes that the survivors lack, so they stay as they are.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::engine::forced::{self, Restart};
-use aryavarth_replication::{EntryId, NodeStore};
+use aryavarth_replication::{EngineStore, EntryId, NodeStore};
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,7 @@ pub(crate) async fn answer(
         Request::Exclude(nodes) => exclusion::add(member, nodes).await?,
         Request::RemoveExcluded => {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
-            for change in exclusion::changes(member, &topology) {
+            for change in exclusion::changes(&member.node, &topology) {
                 member.meta.log(&change).await?;
             }
             member.broadcast_topology().await;
@@ -104,8 +104,8 @@ pub(crate) async fn answer(
     Ok(PeerResponse::Done)
 }
 
-fn last_entry(member: &Member, shard: ShardId) -> Result<Option<Entry>, NodeError> {
-    Ok(forced::last_entry(&member.data, shard)?.map(|id| (id.term.0, id.index.0)))
+fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<Entry>, NodeError> {
+    Ok(forced::last_entry(data, shard)?.map(|id| (id.term.0, id.index.0)))
 }
 
 fn report(member: &Member) -> Result<Survivor, NodeError> {
@@ -118,7 +118,7 @@ fn report(member: &Member) -> Result<Survivor, NodeError> {
     };
     for shard in member.data.shards() {
         let replica = Replica {
-            last: last_entry(member, shard)?,
+            last: last_entry(&member.data, shard)?,
             horizon: member.data.inconsistent_until(shard)?.map(|entry| entry.index.0),
             voter_sets: forced::voter_sets(&member.data, shard)?.iter().map(ids).collect(),
             split_off: member.data.known_splits(shard).iter().map(|shard| shard.0).collect(),
@@ -178,7 +178,7 @@ async fn force(member: Arc<Member>, order: Force) -> Result<(), NodeError> {
 
 fn restart(member: &Member, order: &Force) -> Result<(), NodeError> {
     let (shard, excluded) = (ShardId(order.shard), member.node.roster().excluded());
-    let is_current = last_entry(member, shard)? == order.last;
+    let is_current = last_entry(&member.data, shard)? == order.last;
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
         return Err(NodeError::Later(format!("shard {shard} has changed meanwhile")));
     };
@@ -213,7 +213,7 @@ fn recovered_topology(member: &Member) -> Result<Topology, NodeError> {
     let stored = stored_topology(&member.context.store).ok().flatten();
     let all = stored.into_iter().chain(member.topology().as_deref().cloned());
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;
-    let mut changes = exclusion::changes(member, &topology);
+    let mut changes = exclusion::changes(&member.node, &topology);
     let running = topology.replicas(META_GROUP).and_then(|group| group.running.clone());
     changes.extend(running.map(|step| Change::AbortMove { shard: META_GROUP, step }));
     changes.push(Change::AdoptVoters { shard: META_GROUP, voters: [member.id()].into() });

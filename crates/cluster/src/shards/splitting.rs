@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{
-    Basis, Group, MemberRole, NodeId, NodeStore, Role, Term, Timeout, split,
+    Basis, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
 };
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
@@ -201,7 +201,7 @@ pub(crate) async fn split_group(
     drop(bars);
     if outcome.is_ok() {
         tracing::info!(%shard, %into, "shard split");
-        spawn(have_led(Arc::clone(member), into));
+        spawn(have_led(Arc::clone(&member.node), into));
     }
     outcome
 }
@@ -237,11 +237,11 @@ fn is_open(member: &Member, shard: ShardId) -> bool {
 
 /// Stands for election in the new shard: this node knows first that it exists. Otherwise an
 /// election takes a second.
-async fn have_led(member: Arc<Member>, shard: ShardId) {
+async fn have_led(node: Arc<Node>, shard: ShardId) {
     for attempt in 0..TRIES {
         // A new attempt voids the votes for the last one, which may only be slow.
         tokio::time::sleep(ELECTION * (1 << attempt)).await;
-        let Ok(group) = member.node.group(shard) else { continue };
+        let Ok(group) = node.group(shard) else { continue };
         let is_led = group.leadership().borrow().leader.is_some();
         if is_led || group.campaign().is_err() {
             return;
