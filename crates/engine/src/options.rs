@@ -65,6 +65,7 @@ pub struct Options {
     pub(crate) compaction_trigger: u8,
     pub(crate) compaction_budget: u64,
     pub(crate) checkpoint_interval: u64,
+    pub(crate) memory_budget: u64,
     pub(crate) max_key_length: usize,
     pub(crate) max_value_length: usize,
     pub(crate) create: Create,
@@ -118,6 +119,7 @@ impl Default for Options {
             compaction_trigger: 25,
             compaction_budget: 128 << 20,
             checkpoint_interval: 32 << 20,
+            memory_budget: u64::MAX,
             max_key_length: MAX_KEY_LENGTH,
             max_value_length: MAX_VALUE_LENGTH,
             create: Create::IfMissing,
@@ -266,6 +268,13 @@ impl Options {
     /// next opening. A large index is checkpointed less often. Default: 32 MiB; minimum: 4 KiB.
     pub fn checkpoint_interval(mut self, bytes: u64) -> Options {
         self.checkpoint_interval = bytes;
+        self
+    }
+
+    /// Memory in bytes that is available for records: in the page cache, and in a cache of the store.
+    /// Once the log is larger, the store works to save reads from the disk. Default: no limit.
+    pub fn memory_budget(mut self, bytes: u64) -> Options {
+        self.memory_budget = bytes;
         self
     }
 

@@ -28,6 +28,7 @@ pub mod commit;
 pub mod end;
 pub mod in_flight;
 pub mod keys;
+pub mod memory_budget;
 pub mod pinned;
 pub mod read_ahead;
 pub mod reserve;

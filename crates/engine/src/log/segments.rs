@@ -25,6 +25,7 @@ use crate::fence::Fence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::index::HashSeed;
 use crate::limits::MAX_LIVE_SEGMENTS;
+use crate::log::memory_budget::MemoryBudget;
 use crate::log::reserve::Reserve;
 use crate::log::sections::{self, SectionOf};
 use crate::log::segment::Segment;
@@ -65,6 +66,7 @@ pub struct Segments {
     /// Disk space for operations that must work on a full disk.
     pub reserve: Reserve,
     pub snapshots: Snapshots,
+    pub memory: MemoryBudget,
     /// Set if the segments get section indexes.
     pub section_of: OnceLock<SectionOf>,
     segment_size: u64,
@@ -93,6 +95,7 @@ impl Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
             reserve: Reserve::new(Arc::clone(&disk), names),
             snapshots: Snapshots::new(options),
+            memory: MemoryBudget::new(options.memory_budget),
             section_of: OnceLock::new(),
             segment_size: options.segment_size,
             disk,
@@ -179,6 +182,11 @@ impl Segments {
     /// All segments, sorted by id.
     pub fn all(&self) -> Vec<Arc<Segment>> {
         self.registry().by_id.values().cloned().collect()
+    }
+
+    /// Compares the length of the log with the memory budget.
+    pub fn check_memory(&self) {
+        self.memory.compare(self.all().iter().map(|segment| segment.records_length()).sum());
     }
 
     /// Sets the sequence of the next write.

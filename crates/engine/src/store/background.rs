@@ -196,6 +196,7 @@ impl Work {
         if self.rounds.is_multiple_of(MEMORY_CHECK_ROUNDS) {
             self.return_memory(core);
         }
+        core.contents.segments.check_memory();
         let appended = core.log_end.lock().appended;
         let quiet = appended - self.appended < core.options.compaction_budget / 400;
         self.idle_rounds = if quiet { self.idle_rounds + 1 } else { 0 };

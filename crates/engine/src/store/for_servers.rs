@@ -94,6 +94,12 @@ impl KvStore {
         expiry::anything_expires(&self.contents().segments)
     }
 
+    /// Replaces [`Options::memory_budget`].
+    pub fn set_memory_budget(&self, bytes: u64) {
+        self.contents().segments.memory.set(bytes);
+        self.contents().segments.check_memory();
+    }
+
     /// Pauses the removal of expired keys in the background, or resumes it. Readers do not find
     /// them either way.
     pub fn set_removal(&self, removal: Removal) {
