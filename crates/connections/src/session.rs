@@ -121,8 +121,6 @@ pub struct Session {
     pub dump: Option<dump::SharedDump>,
     /// The replacement that the client has begun by `REPLACEDATA`.
     pub staging: Option<Arc<staging::Staging>>,
-    /// How often the next command was retried because its keys were not in memory.
-    pub fetches: u8,
     /// Whether its last requests have found a large collection, so that the next ones may, too.
     pub uses_elements: bool,
     /// When the next request was read, if it is being retried.
@@ -176,7 +174,6 @@ impl Session {
             fieldsets: Fieldsets::default(),
             dump: None,
             staging: None,
-            fetches: 0,
             uses_elements: false,
             read_at: None,
             forwarded: None,
@@ -279,7 +276,7 @@ impl Session {
 
     /// Begins or ends a transaction.
     pub fn set_transaction(&mut self, transaction: Option<Transaction>) {
-        let queued = if transaction.is_some() { 0 } else { -1 };
+        let queued = transaction.as_ref().map_or(-1, |it| it.commands().len() as i64);
         self.client.queued.store(queued, Ordering::Relaxed);
         self.transaction = transaction;
     }

@@ -69,6 +69,7 @@ pub struct WorkerStats {
     received: AtomicU64,
     sent: AtomicU64,
     denied_logins: AtomicU64,
+    disk_waits: AtomicU64,
     keys: Mutex<KeyCounters>,
 }
 
@@ -101,6 +102,8 @@ pub struct Counts {
     pub sent: u64,
     /// Logins that were refused.
     pub denied_logins: u64,
+    /// Requests that waited for records from the disk.
+    pub disk_waits: u64,
 }
 
 /// Success or failure, for statistics.
@@ -136,6 +139,7 @@ impl WorkerStats {
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             denied_logins: AtomicU64::new(0),
+            disk_waits: AtomicU64::new(0),
             keys: Mutex::default(),
         }
     }
@@ -145,6 +149,11 @@ impl WorkerStats {
     pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
         add_unshared(&self.ran, 1);
         self.command(id).ran(took, outcome);
+    }
+
+    /// Records that a request waits for records from the disk.
+    pub fn waited_for_disk(&self) {
+        add_unshared(&self.disk_waits, 1);
     }
 
     /// Whether the keys of the current command are counted.
@@ -188,9 +197,9 @@ impl WorkerStats {
         add_unshared(&self.denied_logins, 1);
     }
 
-    fn counters(&self) -> [&AtomicU64; 7] {
-        let WorkerStats { unknown, ran, lookups, received, sent, denied_logins, .. } = self;
-        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins]
+    fn counters(&self) -> [&AtomicU64; 8] {
+        let WorkerStats { unknown, ran, lookups, received, sent, denied_logins, disk_waits, .. } = self;
+        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins, disk_waits]
     }
 
     #[inline]
@@ -294,6 +303,7 @@ impl Stats {
             received: sum(|worker| &worker.received),
             sent: sum(|worker| &worker.sent),
             denied_logins: sum(|worker| &worker.denied_logins),
+            disk_waits: sum(|worker| &worker.disk_waits),
         }
     }
 

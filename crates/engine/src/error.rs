@@ -243,6 +243,11 @@ pub enum Error {
         /// The shard.
         shard: crate::ids::ShardId,
     },
+    /// A read would have waited for the disk, which its thread has refused. Fetch the misses on another
+    /// thread, and read again.
+    #[cfg_attr(not(feature = "server"), doc(hidden))]
+    #[error("the record is not in memory")]
+    NotInMemory,
     /// The store was closed by [`close`](crate::KvStore::close). Open it again.
     #[error("the store is closed")]
     Closed,

@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
+pub mod control_group;
 pub mod crashes;
 pub mod files;
 pub mod logging;

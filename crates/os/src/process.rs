@@ -86,8 +86,19 @@ pub fn usage() -> Usage {
 /// group and `ulimit -v`. The latter also counts what stacks and the allocator reserve, so only half of it remains.
 pub fn usable_memory() -> u64 {
     let addresses = address_space().map(|limit| limit / 2);
-    let limits = [Some(system::total_memory()), system::memory_of_group(), addresses];
+    let group = crate::control_group::memory().map(|group| group.limit);
+    let limits = [Some(system::total_memory()), group, addresses];
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
+}
+
+/// Bytes that the process could still take, if it gave up the page cache. `None` if the operating system
+/// does not report that.
+pub fn memory_left() -> Option<u64> {
+    // A large mapped log needs many page tables, which count against the group's limit.
+    let tables = || kibibytes("/proc/self/status", "VmPTE:");
+    let group = crate::control_group::memory();
+    let in_group = group.map(|group| group.limit.saturating_sub(group.used + tables()));
+    in_group.into_iter().chain(system::available_memory()).min()
 }
 
 /// The limit of `ulimit -v` in bytes, if there is one.

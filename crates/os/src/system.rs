@@ -8,14 +8,9 @@ pub fn total_memory() -> u64 {
     kibibytes("/proc/meminfo", "MemTotal:")
 }
 
-/// The limit of the process's control group, in bytes. `None` if there is none.
-pub fn memory_of_group() -> Option<u64> {
-    let groups = read("/proc/self/cgroup")?;
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    // In a container, the path is often that outside of it.
-    let paths =
-        [format!("/sys/fs/cgroup{group}/memory.max"), "/sys/fs/cgroup/memory.max".to_owned()];
-    paths.iter().find_map(|path| read(path)?.trim().parse().ok())
+/// Bytes that programs can take without swapping. Includes most of the page cache.
+pub fn available_memory() -> Option<u64> {
+    Some(kibibytes("/proc/meminfo", "MemAvailable:")).filter(|bytes| *bytes > 0)
 }
 
 /// The value of a line `name … kB` in a file, in bytes.

@@ -1,9 +1,10 @@
 //! Thread pools for long work, while the connection waits. Background work has its own thread.
 
+mod queue;
+
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, Receiver, channel};
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use aryavarth_cluster::tasks;
@@ -16,16 +17,17 @@ use aryavarth_data::error::{CommandResult, LONG_REPLY};
 use aryavarth_resp::{Protocol, Reply};
 use parking_lot::Mutex;
 
+use self::queue::{JobQueue, Pool, PoolKind};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
 /// Threads for jobs, so that a long job does not delay a short one.
 const THREADS: usize = 3;
-/// Threads that read keys from disk, for commands that then run on their worker. Jobs never delay
-/// them.
-const FETCHING_THREADS: usize = 2;
+/// Threads that read records from disk, for commands that then run on their worker. Jobs never delay
+/// them. A cloud volume needs so many reads at a time for its full rate.
+const FETCHING: PoolKind = PoolKind { name: "aryavarth-get", most: 32, stack_size: 512 << 10 };
 /// Threads for scripts that run for long. They never delay jobs.
-const SCRIPT_THREADS: usize = 4;
+const SCRIPTS: PoolKind = PoolKind { name: "aryavarth-lua", most: 4, stack_size: STACK_SIZE };
 /// Interval between checks whether jobs have ended.
 const GLANCE: Duration = Duration::from_millis(1);
 
@@ -77,95 +79,35 @@ impl Writers {
 #[derive(Default)]
 pub struct Jobs {
     tasks: JobQueue<Task>,
-    fetches: JobQueue<Task>,
-    scripts: JobQueue<Task>,
-    /// The threads for scripts; empty until the first long script, `None` before
-    /// [`start`](Jobs::start).
-    script_threads: Mutex<Option<Vec<JoinHandle<()>>>>,
+    fetches: Pool<Task>,
+    scripts: Pool<Task>,
     background: JobQueue<Work>,
     /// One entry for each running job that writes.
     writers: Mutex<Vec<Weak<()>>>,
 }
 
-/// A queue of work for a pool of threads.
-struct JobQueue<T> {
-    sender: Mutex<Option<mpsc::Sender<T>>>,
-    receiver: Arc<Mutex<Receiver<T>>>,
-}
-
-impl<T> Default for JobQueue<T> {
-    fn default() -> JobQueue<T> {
-        let (sender, receiver) = channel();
-        JobQueue { sender: Mutex::new(Some(sender)), receiver: Arc::new(Mutex::new(receiver)) }
-    }
-}
-
-impl<T: Send + 'static> JobQueue<T> {
-    fn send(&self, thing: T) {
-        let sender = self.sender.lock();
-        if let Some(sender) = &*sender {
-            // Fails only after the threads have ended, and all connections with them.
-            let _ = sender.send(thing);
-        }
-    }
-
-    fn shutdown(&self) {
-        *self.sender.lock() = None;
-    }
-
-    fn serve(
-        &self,
-        name: String,
-        server: &Arc<Server>,
-        perform: impl Fn(T, &Arc<Server>) + Send + 'static,
-    ) -> std::io::Result<JoinHandle<()>> {
-        let (receiver, server) = (Arc::clone(&self.receiver), Arc::downgrade(server));
-        std::thread::Builder::new().name(name).stack_size(STACK_SIZE).spawn(move || {
-            loop {
-                let thing = receiver.lock().recv();
-                let (Ok(thing), Some(server)) = (thing, Weak::upgrade(&server)) else { return };
-                perform(thing, &server);
-            }
-        })
-    }
-
-    #[cfg(feature = "simulation")]
-    fn try_next(&self) -> Option<T> {
-        self.receiver.lock().try_recv().ok()
-    }
-}
-
 impl Jobs {
-    /// Starts the threads, except those for scripts: they start with the first long script.
+    /// Starts the threads for jobs and for background work. The others start when they are needed.
     pub fn start(&self, server: &Arc<Server>) -> std::io::Result<Vec<JoinHandle<()>>> {
+        let named = |name: String| Builder::new().name(name).stack_size(STACK_SIZE);
         let mut threads = Vec::new();
         for number in 0..THREADS {
-            threads.push(self.tasks.serve(format!("aryavarth-job-{number}"), server, perform)?);
+            let thread = named(format!("aryavarth-job-{number}"));
+            threads.push(self.tasks.serve(thread, with_server(server, perform))?);
         }
-        for number in 0..FETCHING_THREADS {
-            threads.push(self.fetches.serve(format!("aryavarth-get-{number}"), server, perform)?);
-        }
-        let background = |work: Work, server: &Arc<Server>| work(server);
-        threads.push(self.background.serve("aryavarth-alone".to_owned(), server, background)?);
-        *self.script_threads.lock() = Some(Vec::new());
+        let background = with_server(server, |work: Work, server| work(server));
+        threads.push(self.background.serve(named("aryavarth-alone".to_owned()), background)?);
+        self.fetches.allow_threads();
+        self.scripts.allow_threads();
         Ok(threads)
     }
 
-    /// The queue for a long script. Starts the threads for scripts if there are none yet. Workers
-    /// serve clients before [`start`](Jobs::start): the threads for other jobs run such scripts, and
-    /// also do if no thread can start.
-    fn script_queue(&self, server: &Arc<Server>) -> &JobQueue<Task> {
-        let mut threads = self.script_threads.lock();
-        let Some(threads) = &mut *threads else { return &self.tasks };
-        if threads.is_empty() {
-            for number in 0..SCRIPT_THREADS {
-                match self.scripts.serve(format!("aryavarth-lua-{number}"), server, perform) {
-                    Ok(thread) => threads.push(thread),
-                    Err(error) => tracing::warn!(%error, "cannot start a thread for scripts"),
-                }
-            }
-        }
-        if threads.is_empty() { &self.tasks } else { &self.scripts }
+    /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the threads for
+    /// other jobs get such tasks, and also do if no thread can start.
+    fn send(&self, server: &Arc<Server>, (pool, kind): (&Pool<Task>, &PoolKind), task: Task) {
+        let has_threads = pool.grow(kind, || with_server(server, perform));
+        let queue = if has_threads { &pool.queue } else { &self.tasks };
+        queue.send(task);
     }
 
     /// Registers a job that writes until it has ended.
@@ -201,12 +143,12 @@ impl Jobs {
         unfinished: Unfinished,
     ) {
         let task = Task::new(worker, session, job, Some(unfinished));
-        self.script_queue(server).send(task);
+        self.send(server, (&self.scripts, &SCRIPTS), task);
     }
 
-    /// Runs a job that reads the keys of a command from disk. The command is retried afterwards.
-    pub fn fetch(&self, worker: usize, session: &Session, job: Job) {
-        self.fetches.send(Task::new(worker, session, job, None));
+    /// Runs a job that reads the records of a command from disk. The command is retried afterwards.
+    pub fn fetch(&self, server: &Arc<Server>, worker: usize, session: &Session, job: Job) {
+        self.send(server, (&self.fetches, &FETCHING), Task::new(worker, session, job, None));
     }
 
     /// Blocks a connection until `work` is done, without occupying a thread. Then its command is
@@ -248,7 +190,7 @@ impl Jobs {
     #[cfg(feature = "simulation")]
     pub(crate) fn work_off(&self, server: &Arc<Server>) {
         loop {
-            if let Some(task) = self.tasks.try_next().or_else(|| self.fetches.try_next()) {
+            if let Some(task) = self.tasks.try_next() {
                 perform(task, server);
             } else if let Some(work) = self.background.try_next() {
                 work(server);
@@ -258,13 +200,22 @@ impl Jobs {
         }
     }
 
-    /// Ends the threads once their queues are empty. Returns those for scripts.
+    /// Ends the threads once their queues are empty. Returns those that have started since
+    /// [`start`](Jobs::start).
     pub fn stop(&self) -> Vec<JoinHandle<()>> {
-        self.tasks.shutdown();
-        self.fetches.shutdown();
-        self.scripts.shutdown();
-        self.background.shutdown();
-        self.script_threads.lock().take().unwrap_or_default()
+        self.tasks.close();
+        self.background.close();
+        self.fetches.close().into_iter().chain(self.scripts.close()).collect()
+    }
+}
+
+/// Passes the server to `perform`, without keeping it alive.
+fn with_server<T, P: Fn(T, &Arc<Server>)>(server: &Arc<Server>, perform: P) -> impl Fn(T) + use<T, P> {
+    let server = Arc::downgrade(server);
+    move |work| {
+        if let Some(server) = server.upgrade() {
+            perform(work, &server);
+        }
     }
 }
 

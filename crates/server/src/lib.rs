@@ -27,6 +27,7 @@ mod error;
 pub mod fuzzing;
 mod jobs;
 mod loading;
+mod memory_budget;
 mod proxy;
 mod psync;
 mod rdb_files;

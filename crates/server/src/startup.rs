@@ -102,8 +102,8 @@ impl Running {
         if let Some(upkeep) = self.server.primary.upkeep.lock().take() {
             upkeep.join().expect("the thread does not panic");
         }
-        let script_threads = self.server.jobs.stop();
-        for job in self.jobs.into_iter().chain(script_threads) {
+        let pool_threads = self.server.jobs.stop();
+        for job in self.jobs.into_iter().chain(pool_threads) {
             job.join().expect("jobs do not panic");
         }
         self.server.data.write_queues.flush();
@@ -309,6 +309,7 @@ fn launch(
         node_builder.start(&server, start)?;
     }
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    jobs.push(crate::memory_budget::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
@@ -407,6 +408,7 @@ pub(crate) fn assemble(
     // A save needs its snapshot until the end, however many keys clients change meanwhile.
     let memory = Some(config.snapshot_memory.0).filter(|bytes| *bytes > 0);
     let options = options.snapshot_memory(memory.unwrap_or(process::usable_memory() / 4));
+    let options = options.memory_budget(crate::memory_budget::current(&config, 0));
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));

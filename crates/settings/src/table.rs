@@ -133,6 +133,9 @@ settings! {
         /// Memory for the old versions of keys that change during a save or a backup; above it, a save
         /// fails, and a backup reads a copy of the store; 0 for a quarter of the memory
         "snapshot-memory" snapshot_memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
+        /// Memory for caching records, in the page cache and in the server; if the log is larger, hot
+        /// records are cached singly; 0 for what is left of the container's or the machine's memory
+        "memory-budget" memory_budget: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Maximum length of a key
         "max-key-length" max_key_length: Bytes =
             Bytes(MAX_KEY_LENGTH as u64),

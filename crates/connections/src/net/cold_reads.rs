@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Checking whether a record is in memory costs a system call, too much while all records are. So a
-//! worker checks only for a while after it has waited for the disk, and stops early if it finds all
-//! keys in memory. A job reads what is not in memory, and the worker retries the command.
+//! worker whose store fits into memory checks only for a while after it has waited for the disk, as
+//! after a restart of the machine. It stops early if it finds all records in memory.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -16,19 +16,17 @@ use std::time::Duration;
 const SUSPICIOUS: Duration = Duration::from_micros(100);
 /// How long a worker checks residency after it has waited.
 const CAREFUL: Duration = Duration::from_secs(2);
-/// Number of keys in a row that were in memory, after which a worker stops checking early.
+/// Number of requests in a row without a miss, after which a worker stops checking early.
 const MAX_RESIDENT: u32 = 10_000;
 /// Waits within `WINDOW` before a worker checks residency: opening a file may need a read, too.
 const STRIKES: u8 = 3;
 const WINDOW: Duration = Duration::from_secs(1);
-/// Maximum number of times that a command is retried because its keys are not in memory.
-pub const MAX_FETCHES: u8 = 3;
 
 /// The state of one worker.
 #[derive(Debug, Default)]
 pub struct ColdReads {
     until: Cell<Duration>,
-    /// Number of keys in a row that were in memory.
+    /// Number of requests in a row without a miss.
     resident: Cell<u32>,
     fetched: Cell<Option<u64>>,
     strikes: Cell<u8>,
@@ -75,7 +73,7 @@ impl ColdReads {
         self.resident.set(0);
     }
 
-    /// Records that a key was in memory.
+    /// Records that all records of a request were in memory.
     #[inline]
     pub fn found(&self) {
         self.resident.set(self.resident.get().saturating_add(1));

@@ -24,7 +24,7 @@ mod waits;
 mod wire;
 pub(crate) mod workers;
 
-pub use cold_reads::{ColdReads, MAX_FETCHES};
+pub use cold_reads::ColdReads;
 pub use handle::{JobDone, Message, WorkerHandle};
 pub use output::Output;
 pub use peer_requests::{PeerReplies, PeerRequests};

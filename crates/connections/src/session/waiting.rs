@@ -1,4 +1,4 @@
-//! What a command of a cluster waits for, and the leadership that it relies on.
+//! What the next command of a session has waited for, and the leadership that it relies on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_topology::ShardId;
+
+/// Maximum number of fetches for one request. Each attempt finds only the misses that do not depend on
+/// others.
+const MAX_FETCHES: u8 = 32;
 
 /// The leadership that a command relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +41,10 @@ pub struct Waiting {
     pub reads_elements: bool,
     /// Number of keys that an unfinished `WATCH` has passed.
     pub watched: usize,
+    /// How often records were fetched from the disk for it.
+    pub fetches: u8,
+    /// Number of its lookups that earlier attempts have counted as hits or misses.
+    pub counted_lookups: usize,
     /// Set if the command was admitted, and then delayed.
     #[cfg(feature = "simulated-cluster")]
     pub delayed: Option<NeededLeadership>,
@@ -50,6 +58,13 @@ impl Waiting {
         self.confirmation = None;
         self.reads_elements = false;
         self.watched = 0;
+        (self.fetches, self.counted_lookups) = (0, 0);
+    }
+
+    /// Whether the command must now run where it may wait for the disk.
+    #[inline]
+    pub fn has_fetched_enough(&self) -> bool {
+        self.fetches >= MAX_FETCHES
     }
 
     /// Begins to wait for the confirmation that this node may answer for a shard.

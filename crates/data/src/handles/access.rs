@@ -6,6 +6,7 @@ use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{QueueGuard, QueueId, State};
 
+use super::attempt::Attempt;
 use super::changes::OpenChange;
 use super::context::Mode;
 use super::known_ranks::{KnownRank, KnownRanks};
@@ -39,6 +40,7 @@ pub struct DataAccess<'s> {
     pub data: &'s Data,
     pub reader: Reader<'s>,
     pub clock: ReadClock,
+    pub attempt: Attempt,
     /// What a long command reads instead of the newest state.
     pub snapshot: Option<Snapshot>,
     /// The database of the current command.
@@ -101,6 +103,7 @@ impl<'s> DataAccess<'s> {
             data,
             reader: data.store.reader(),
             clock,
+            attempt: Attempt::NONE,
             lookups,
             has_found_collection: false,
             needs_records_lock: false,

@@ -158,7 +158,8 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Proposes the open batch. The command must not have written anything that is visible.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
-        let DataAccess { reader, guard, .. } = &mut *self.cx.access;
+        let DataAccess { reader, guard, attempt, .. } = &mut *self.cx.access;
+        attempt.note_proposed();
         let state = guard.lock(self.cx.call.queue_id);
         // On a full disk this frees space first, which waits for readers.
         reader.interrupted(|| state.make_room())

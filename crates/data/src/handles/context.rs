@@ -449,7 +449,7 @@ impl<'c, 's> Context<'c, 's> {
             }
         }
         let found = match &self.access.snapshot {
-            None => self.access.reader.read(key, take),
+            None => self.access.attempt.waiting().during(|| self.access.reader.read(key, take)),
             Some(snapshot) => snapshot.read_entry(self.access.keyspace, key, take),
         };
         found.map(Option::flatten).map_err(|error| {

@@ -109,6 +109,7 @@ impl Collections<'_, '_, '_> {
                 if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + left, 0, 0) {
                     return Ok(None);
                 }
+                self.cx.work().note_write();
                 let state = self.cx.queue();
                 for (key, value) in &elements {
                     // The collection is new, and so are its elements.
@@ -131,6 +132,7 @@ impl Collections<'_, '_, '_> {
     /// Adds an element of a collection whose root is not written yet. Proposes the open batch if that
     /// is large.
     pub(in crate::handles) fn write_ahead(&mut self, key: &[u8], value: &[u8]) -> CommandResult {
+        self.cx.work().note_write();
         let state = self.cx.queue();
         state.change_element(key, Some(value), Some(false));
         let (records, bytes) = state.gathered();

@@ -109,7 +109,8 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
 impl<'s> Elements<'_, '_, 's> {
     fn stored(&self) -> StoredElements<'s> {
         let snapshot = self.cx.access.snapshot.clone();
-        StoredElements { keyspace: self.cx.data().databases.elements(), snapshot }
+        let waiting = self.cx.access.attempt.waiting();
+        StoredElements { keyspace: self.cx.data().databases.elements(), snapshot, waiting }
     }
 
     /// The queue with the uncommitted changes. `None` on a follower.
@@ -397,8 +398,13 @@ impl<'s> Elements<'_, '_, 's> {
         // Caches the summary, which the change then updates.
         self.read_summary(|_| ())?;
         self.cx.work().stay_on_thread();
+        let key = self.id.key(part, suffix);
+        if self.cx.access.attempt.is_running() {
+            // The store will compare the key with these records when it applies the change.
+            self.stored().keyspace.reader().request(&key);
+        }
         let state = self.cx.queue();
-        state.change_element(&self.id.key(part, suffix), value, Some(existed));
+        state.change_element(&key, value, Some(existed));
         let batch = state.open_batch();
         if let Some(summary) = state.summary_mut(self.id) {
             if part == self.parts.main {

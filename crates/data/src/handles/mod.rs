@@ -22,6 +22,7 @@
 //! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
+//! | `attempt` | runs a request without waiting for the disk, and takes it back after a miss |
 //! | `copies` | counts what a command copies as memory of clients |
 //! | `distinct_keys` | the keys of a request without repetitions |
 //! | `waiting`, `awaited_keys` | what a command waits for |
@@ -36,6 +37,7 @@
 
 pub mod access;
 pub mod all_keys;
+pub mod attempt;
 pub mod awaited_keys;
 pub mod batch_limits;
 pub mod changes;

@@ -8,7 +8,7 @@ use super::context::{LARGE, Mode};
 use super::copies::LONG_WRITE;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::access::Source;
+use crate::handles::access::{DataAccess, Source};
 
 /// Maximum number of elements that a command reads on its worker.
 const MAX_ON_WORKER: usize = 10_000;
@@ -130,7 +130,7 @@ impl Work<'_, '_, '_> {
     /// transaction, which holds its queue; those on a follower, which applies no entries while they
     /// read; and those that may wait for their keys, which is only possible while they hold the
     /// queue.
-    fn is_movable(&self) -> bool {
+    pub fn is_movable(&self) -> bool {
         self.cx.mode == Mode::Single
             && self.cx.access.source != Source::Follower
             && !self.cx.spec.waits_for_keys()
@@ -172,6 +172,14 @@ impl Work<'_, '_, '_> {
     pub(crate) fn stay_on_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
         self.cx.access.has_written = true;
+        self.note_write();
+    }
+
+    /// Called before a command adds anything to the open batch, also elements that no key has yet.
+    #[inline]
+    pub(crate) fn note_write(&mut self) {
+        let DataAccess { attempt, guard, .. } = &mut *self.cx.access;
+        attempt.note_write(guard, self.cx.call.queue_id);
     }
 
     /// Called by a command that reads keys besides those of its specification. If it writes on

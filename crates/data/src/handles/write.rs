@@ -196,6 +196,7 @@ impl Context<'_, '_> {
             true => self.notes_of(key, event.into().as_slice()),
             false => Vec::new(),
         };
+        self.work().note_write();
         let is_described = changes::are_wanted(self);
         if is_described {
             self.work().stay_on_thread();

@@ -302,7 +302,8 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
         return true;
     };
     let start = output.offset - written.len() as u64;
-    let key = |entry: &Move| key_of(&written[(entry.offset - start) as usize..]);
+    let copy = |entry: &Move| &written[(entry.offset - start) as usize..];
+    let key = |entry: &Move| key_of(copy(entry));
     let is_there = |m: &&Move| keyspace.index.contains(&guard, m.hash, key(m), m.old);
     std::hint::black_box(moves.iter().filter(is_there).count());
     let (mut index, mut all_merged) = (keyspace.index.lock(), true);
@@ -319,7 +320,10 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
                     Reporter(contents).report([moved].into_iter(), &guard);
                 }
                 output.segment.add_expiring(u64::from(entry.expires));
-                contents.segment(entry.original, &guard).add_copied(entry.length);
+                let original = contents.segment(entry.original, &guard);
+                let offsets = (entry.original.offset(), entry.offset);
+                output.segment.inherit(original, offsets, copy(entry));
+                original.add_copied(entry.length);
                 if let Some(length) = entry.newer {
                     contents.segment(entry.old, &guard).add_stale(length);
                 }

@@ -162,6 +162,12 @@ pub trait DiskFile: Send + Sync + Debug {
     fn read(&self, offset: u64, length: usize) -> io::Result<Cow<'_, [u8]>>;
     /// Reads the same bytes by a system call, without a mapping.
     fn read_copy(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Reads the same bytes from the device, and does not keep them in the page cache. `None` if the
+    /// system cannot do that, and after an error.
+    fn read_directly(&self, _offset: u64, _length: usize) -> Option<Vec<u8>> {
+        None
+    }
+
     /// The same bytes, borrowed from the mapping until this value is dropped. `None` if there is no
     /// mapping. Also works after a fault: then parts of them may be zeros.
     fn lend(&self, _offset: u64, _length: usize) -> Option<&[u8]> {

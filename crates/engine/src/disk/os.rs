@@ -34,6 +34,7 @@ use super::{Access, Disk, DiskFile, DiskLock, LockError};
 use crate::ids::UnixMillis;
 
 mod cpu_throttle;
+mod direct;
 mod directories;
 mod file;
 mod heap;
@@ -264,9 +265,14 @@ impl Drop for OsLock {
 /// Options for opening files of the store. Symbolic links are not followed, named pipes do not
 /// block, and only the owner can read new files.
 fn own_file() -> fs::OpenOptions {
+    own_file_with(0)
+}
+
+/// As [`own_file`], with further flags of `open(2)`.
+fn own_file_with(more: i32) -> fs::OpenOptions {
     let mut options = File::options();
     let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK;
-    options.custom_flags(flags.bits().cast_signed()).mode(0o600);
+    options.custom_flags(flags.bits().cast_signed() | more).mode(0o600);
     options
 }
 

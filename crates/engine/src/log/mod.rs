@@ -15,7 +15,8 @@
 //! [`in_flight`] has the effects that readers do not see until then. [`read_ahead`] starts reading
 //! records before they are needed. [`keys`] compares keys for ordered indexes. [`reserve`] keeps
 //! free space for operations that must work on a full disk. [`sections`] knows where the records of
-//! some keys are.
+//! some keys are. [`memory_budget`] sizes the [`record_cache`], and [`misses`] has the records for
+//! which a thread has refused to wait.
 //!
 //! # Invariants
 //! - Bytes below `end` of a segment never change.
@@ -29,8 +30,10 @@ pub mod end;
 pub mod in_flight;
 pub mod keys;
 pub mod memory_budget;
+pub mod misses;
 pub mod pinned;
 pub mod read_ahead;
+pub mod record_cache;
 pub mod reserve;
 pub mod scan;
 pub mod sections;

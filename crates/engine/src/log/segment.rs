@@ -6,6 +6,7 @@
 //!   shrink once it is sealed.
 //! - `stale + tombstones ≤ end - HEADER_LENGTH`, up to what an unclean stop left uncounted.
 
+mod cached;
 mod header;
 mod mapped;
 mod read;
@@ -22,6 +23,7 @@ use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::fence::Fence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
+use crate::log::memory_budget::MemoryBudget;
 use crate::log::sections::SectionIndex;
 use crate::manifest::{Role, SegmentEntry, State};
 use crate::reclaim::{Published, pin};
@@ -44,6 +46,8 @@ pub struct Segment {
     pub kept_until: OnceLock<Duration>,
     pub sections: SectionIndex,
     file: Published<Arc<dyn DiskFile>>,
+    /// Shared by all segments of the store.
+    memory: Arc<MemoryBudget>,
     /// Held during a sync while the segment is open.
     syncing: Mutex<()>,
     end: AtomicU64,
@@ -99,6 +103,7 @@ impl Segment {
         path: PathBuf,
         file: Arc<dyn DiskFile>,
         capacity: u64,
+        memory: &Arc<MemoryBudget>,
     ) -> Segment {
         Segment {
             id: entry.id,
@@ -111,6 +116,7 @@ impl Segment {
             kept_until: OnceLock::new(),
             sections: SectionIndex::default(),
             file: Published::new(file),
+            memory: Arc::clone(memory),
             syncing: Mutex::default(),
             end: AtomicU64::new(entry.synced),
             synced: AtomicU64::new(entry.synced),

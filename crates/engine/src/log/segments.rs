@@ -66,7 +66,7 @@ pub struct Segments {
     /// Disk space for operations that must work on a full disk.
     pub reserve: Reserve,
     pub snapshots: Snapshots,
-    pub memory: MemoryBudget,
+    pub memory: Arc<MemoryBudget>,
     /// Set if the segments get section indexes.
     pub section_of: OnceLock<SectionOf>,
     segment_size: u64,
@@ -95,7 +95,7 @@ impl Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
             reserve: Reserve::new(Arc::clone(&disk), names),
             snapshots: Snapshots::new(options),
-            memory: MemoryBudget::new(options.memory_budget),
+            memory: Arc::new(MemoryBudget::new(options.memory_budget)),
             section_of: OnceLock::new(),
             segment_size: options.segment_size,
             disk,
@@ -237,7 +237,7 @@ impl Segments {
         }
         let slot = self.take_slot()?;
         let salt = Salt::new(self.store, entry.id);
-        let segment = Arc::new(Segment::new(entry, slot, salt, path, file, capacity));
+        let segment = Arc::new(Segment::new(entry, slot, salt, path, file, capacity, &self.memory));
         self.table.put(slot, Some(Arc::clone(&segment)));
         let mut registry = self.registry();
         registry.by_id.insert(entry.id, Arc::clone(&segment));

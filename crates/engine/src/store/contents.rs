@@ -10,6 +10,9 @@ use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
+use crate::log::misses::Waiting;
+#[cfg(feature = "server")]
+use crate::log::misses::{Misses, Need};
 use crate::log::segment::{Found, MappedRecords};
 use crate::log::{Appender, Segment, Segments, read_ahead};
 use crate::options::StoreAccess;
@@ -119,7 +122,11 @@ impl Contents {
         let guard = pin();
         let mut answer = None;
         keyspace.index.find(&guard, self.hash(key), key, |location| {
-            self.segment(location, &guard).record(&guard, location.offset(), |_, record| {
+            let segment = self.segment(location, &guard);
+            if self.segments.memory.is_exceeded() {
+                load_if_cold(keyspace, segment, location.offset(), &guard);
+            }
+            segment.record(&guard, location.offset(), |_, record| {
                 if record.key != key {
                     return false;
                 }
@@ -149,21 +156,26 @@ impl Contents {
         Ok(found?.map(|location| (location, length)))
     }
 
-    /// Whether all records that may belong to `key` can be read without waiting for the device.
-    pub fn is_resident(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) -> bool {
-        let mut resident = true;
+    /// Notes a miss for each record that may belong to `key` and is not in memory.
+    #[cfg(feature = "server")]
+    pub fn request(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
+        let request = |segment: &Segment, offset: u64| {
+            let is_resident = segment.is_resident(guard, offset);
+            if !is_resident {
+                Misses::note(segment, offset, Need::Record);
+            }
+            is_resident
+        };
         let look = |location: Location| {
-            resident &= self.segment(location, guard).is_resident(guard, location.offset());
-            if resident
+            if request(self.segment(location, guard), location.offset())
                 && let Some(place) = self.value_place(guard, location)
                 && let Some(owner) = self.segments.referenced(place.segment, guard)
             {
-                resident &= owner.is_resident(guard, place.offset);
+                request(owner, place.offset);
             }
             Ok::<_, std::convert::Infallible>(false)
         };
         let Ok(_) = keyspace.index.find(guard, self.hash(key), key, look);
-        resident
     }
 
     /// Loads the buckets of those keys that are in hashed keyspaces, and the start of the records
@@ -189,6 +201,27 @@ impl Contents {
         if places.len() > 1 && keyspace.cold_records.expects(places, is_resident) {
             read_ahead::announce(&self.segments, places.to_vec());
         }
+    }
+
+    /// As [`announce`](Contents::announce), for records that are read next.
+    ///
+    /// # Errors
+    /// [`Error::NotInMemory`] if this thread must not wait, and the page cache lacks some of them.
+    pub fn require(
+        &self,
+        keyspace: &KeyspaceState,
+        places: &[Location],
+        guard: &Guard,
+    ) -> Result<()> {
+        if !Waiting::is_refused() {
+            self.announce(keyspace, places, guard);
+            return Ok(());
+        }
+        let mut places = places.to_vec();
+        places.sort_unstable();
+        let runs = places.chunk_by(Segment::are_adjacent);
+        let missed = runs.filter(|run| !self.segment(run[0], guard).request_run(guard, run));
+        if missed.count() == 0 { Ok(()) } else { Err(Error::NotInMemory) }
     }
 
     /// The segment of a location that the index returned while `guard` was held.
@@ -245,6 +278,16 @@ impl Contents {
         let slot = segment.slot;
         let places = self.all_locations().filter(move |place| place.slot() == slot);
         places.map(|place| place.offset()).filter(move |offset| part.contains(offset))
+    }
+}
+
+/// Fills the record cache for a thread that may wait. The records of an ordered keyspace share their
+/// pages with their neighbours, so the page cache serves them better.
+#[cold]
+fn load_if_cold(keyspace: &KeyspaceState, segment: &Segment, offset: u64, guard: &Guard) {
+    let is_hashed = matches!(keyspace.index, KeyIndex::Hashed(_));
+    if is_hashed && !Waiting::is_refused() && !segment.is_resident(guard, offset) {
+        segment.load_alone(guard, offset);
     }
 }
 

@@ -278,6 +278,7 @@ impl Contents {
     /// the new record refers to the same one.
     pub fn count_replaced(&self, guard: &Guard, change: &Change, (old, length): (Location, u64)) {
         let segment = self.segment(old, guard);
+        segment.forget(old.offset());
         if change.kind != Kind::Deadline {
             segment.add_stale(length);
             return self.count_value_stale(guard, old);

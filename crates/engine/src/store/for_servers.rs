@@ -13,6 +13,7 @@ use crate::expiry::{self, Removal};
 use crate::ids::{Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::key_index::KeyIndex;
+use crate::log::misses::Misses;
 use crate::log::reserve::Fullness;
 use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
@@ -98,6 +99,22 @@ impl KvStore {
     pub fn set_memory_budget(&self, bytes: u64) {
         self.contents().segments.memory.set(bytes);
         self.contents().segments.check_memory();
+    }
+
+    /// Whether the log is larger than its memory budget, so that reads may need the disk.
+    #[inline]
+    pub fn exceeds_memory(&self) -> bool {
+        self.contents().segments.memory.is_exceeded()
+    }
+
+    /// Memory of the record cache in bytes.
+    pub fn cache_bytes(&self) -> u64 {
+        self.contents().segments.memory.cache().map_or(0, |cache| cache.bytes())
+    }
+
+    /// Reads records that another thread has missed. They then stay in memory for a while.
+    pub fn fetch(&self, misses: Misses) {
+        misses.fetch(&self.contents().segments);
     }
 
     /// Pauses the removal of expired keys in the background, or resumes it. Readers do not find

@@ -218,6 +218,7 @@ impl KvStore {
             kvs1::convert(&core, &logs)?;
         }
         core.checkpointer.replayed.store(found.report.bytes_replayed, Ordering::Relaxed);
+        core.contents.segments.check_memory();
         let threads = match core.options.maintenance {
             Maintenance::Background => Threads::start(&core)
                 .map_err(|error| Error::io("start a thread for", directory, error))?,

@@ -126,11 +126,10 @@ impl Reader<'_> {
         self.moment.set(None);
     }
 
-    /// Whether `key` can be read without waiting for the device, as far as the operating system
-    /// knows. Costs a system call.
-    pub fn is_resident(&self, key: &[u8]) -> bool {
-        let contents = self.keyspace.contents();
-        contents.is_resident(&self.keyspace.state, key, &self.guard)
+    /// Adds the records of `key` to the [`Misses`](crate::Misses) of this thread, unless they are in
+    /// memory. May cost a system call.
+    pub fn request(&self, key: &[u8]) {
+        self.keyspace.contents().request(&self.keyspace.state, key, &self.guard);
     }
 
     /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.

@@ -206,7 +206,7 @@ impl Scrubber<'_> {
                 let error = Error::corrupt(&segment.path, offset, why.describe());
                 let key = self.key_at(offset, &guard);
                 // The record may have been replaced or moved since it was looked up.
-                if segment.record(&guard, offset, |_, _| ()).is_err() {
+                if segment.stored_record(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     self.contents.hides_keys.fetch_or(key.is_none(), Ordering::AcqRel);
                     let content = key.map_or(CorruptContent::UnknownKey, CorruptContent::of_key);
@@ -214,7 +214,7 @@ impl Scrubber<'_> {
                 }
             }
             for (offset, keyspace, key) in self.contents.referenced_values_in(segment, &lost) {
-                if segment.record(&guard, offset, |_, _| ()).is_err() {
+                if segment.stored_record(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     let error = Error::corrupt(&segment.path, offset, why.describe());
                     let content = CorruptContent::of_key((keyspace, key));

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::log::record_cache::RecordCache;
 use crate::store::core::Core;
 
 /// Statistics at one moment. In bytes, unless stated otherwise.
@@ -33,6 +34,15 @@ pub struct Stats {
     pub expiring_records: u64,
     /// Number of expired keys removed since the store was opened.
     pub expired_keys: u64,
+    /// See [`Options::memory_budget`](crate::Options::memory_budget).
+    pub memory_budget: u64,
+    /// Memory of the record cache.
+    pub cache_bytes: u64,
+    /// Number of records in the record cache.
+    pub cached_records: u64,
+    /// Number of records that were fetched from the disk since the store was opened. Scans, and reads
+    /// that wait for the page cache, are not counted.
+    pub disk_reads: u64,
 }
 
 impl Stats {
@@ -45,6 +55,7 @@ impl Stats {
         let now = core.options.disk.monotonic();
         let quarantined = segments.iter().filter(|segment| segment.is_compaction_paused(now));
         let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
+        let memory = &core.contents.segments.memory;
         Stats {
             keys: core.contents.keyspaces.len(),
             live_bytes: log_bytes.saturating_sub(stale_bytes),
@@ -58,6 +69,10 @@ impl Stats {
             compaction_debt: stale_bytes.saturating_sub(allowed),
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),
+            memory_budget: memory.bytes(),
+            cache_bytes: memory.cache().map_or(0, RecordCache::bytes),
+            cached_records: memory.cache().map_or(0, RecordCache::records),
+            disk_reads: load(&memory.disk_reads),
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Setup {
     pub maintenance: Maintenance,
     pub reads: Reads,
     pub segment_size: u64,
+    /// If it is limited, all pages are evicted before each operation.
+    pub memory_budget: u64,
 }
 
 /// What the store runs on.
@@ -84,6 +86,11 @@ impl Harness {
     /// Performs an operation and compares.
     pub fn perform(&mut self, operation: &Operation) {
         self.now = self.store.now();
+        if let Machine::Simulated(disk) = &self.machine
+            && self.setup.memory_budget < u64::MAX
+        {
+            disk.evict_pages();
+        }
         match operation {
             Operation::Set(key, value) => {
                 self.keyspace().set(key.bytes(), value.bytes()).unwrap();
@@ -497,6 +504,7 @@ fn open(machine: &Machine, setup: Setup, directory: &Path) -> KvStore {
         .durability(setup.durability)
         .maintenance(setup.maintenance)
         .segment_size(setup.segment_size)
+        .memory_budget(setup.memory_budget)
         .disk(machine.disk());
     KvStore::open_with(directory, options).unwrap()
 }

@@ -45,12 +45,16 @@ fn reads() -> impl Strategy<Value = Reads> {
 }
 
 fn setup() -> impl Strategy<Value = Setup> {
-    (durability(), maintenance(), reads(), prop_oneof![Just(4u64 << 10), Just(64 << 10)]).prop_map(
-        |(durability, maintenance, reads, segment_size)| Setup {
+    let segment_size = prop_oneof![Just(4u64 << 10), Just(64 << 10)];
+    // With the smaller budgets, the record cache has a few records.
+    let memory_budget = prop_oneof![2 => Just(u64::MAX), 1 => Just(1 << 10), 1 => Just(8 << 10)];
+    (durability(), maintenance(), reads(), segment_size, memory_budget).prop_map(
+        |(durability, maintenance, reads, segment_size, memory_budget)| Setup {
             durability,
             maintenance,
             reads,
             segment_size,
+            memory_budget,
         },
     )
 }

@@ -15,6 +15,7 @@ mod expired_stays_expired;
 mod fixtures;
 mod keyspaces;
 mod links;
+mod memory_budget;
 mod ordered;
 mod panics;
 mod read_only;

@@ -6,14 +6,13 @@
 //!                    paused? ─▶ may write now? ─▶ run ─▶ led here still? ─▶ reply, held for its batch
 //! ```
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::clock;
-use aryavarth_connections::net::{MAX_FETCHES, Output};
+use aryavarth_connections::net::Output;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_connections::session::{ReplyMode, Session};
 use aryavarth_connections::stats::{Kind, Outcome};
@@ -24,10 +23,11 @@ use aryavarth_data::error::{
 use aryavarth_data::eviction::limit::Storing;
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
-use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::{BatchId, QueueId, QueueIds, State};
 
 use super::confirm::{Confirmed, still_leading};
+use super::fetch;
 use super::locked_keys::is_locked_out;
 use super::permit::takes_memory;
 use super::route::{Route, RoutedRequest};
@@ -35,7 +35,6 @@ use crate::command::lookup::resolve;
 use crate::command::{Registered, pubsub};
 use crate::run::{After, ServerContext, Turn, timing};
 use crate::scripting::running::{Kind as ScriptKind, busy};
-use crate::server::Server;
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +52,8 @@ pub enum Flow {
 pub enum Wait {
     /// The end of its job.
     Job,
+    /// The records that its request has missed. The caller [fetches](fetch::start) them.
+    Disk,
     /// This moment of the monotonic clock.
     Until(Duration),
     /// The release of a write lock.
@@ -76,6 +77,8 @@ struct Prepared {
     needed: NeededLeadership,
     queue_id: QueueId,
     visibility: Visibility,
+    /// Whether its reads must not wait for the disk.
+    is_attempt: bool,
 }
 
 /// Whether a write may be evaluated.
@@ -97,41 +100,6 @@ fn runs_while_loading(spec: &Registered) -> bool {
 }
 
 impl Turn<'_> {
-    /// Starts a job that reads the keys of a request if some are not in memory. Returns whether it
-    /// did.
-    fn fetches(
-        &mut self,
-        session: &mut Session,
-        spec: &'static Registered,
-        args: Args<'_>,
-    ) -> bool {
-        self.access.select(session.database);
-        let is_cold = |key: usize| {
-            let is_resident = self.access.reader.is_resident(&args[key]);
-            if is_resident {
-                self.cold_reads.found();
-            }
-            !is_resident
-        };
-        if session.fetches >= MAX_FETCHES || !spec.keys(&args).any(is_cold) {
-            session.fetches = 0;
-            return false;
-        }
-        session.fetches += 1;
-        self.cold_reads.missed(self.began);
-        let keys = OwnedRequest::of(spec.keys(&args).map(|key| &args[key]));
-        let keyspace = self.access.keyspace.clone();
-        let fetch = move |_: &Arc<Server>, _: &mut Reply<'_>| {
-            for key in keys.args().iter() {
-                // The command reports errors when it is retried.
-                let _ = keyspace.contains(key);
-            }
-            Ok(())
-        };
-        self.server.jobs.fetch(self.worker, session, Box::new(fetch));
-        true
-    }
-
     /// The queue of a request's keys, or the first queue if it has none.
     #[inline]
     fn queue_of(
@@ -286,8 +254,9 @@ impl Turn<'_> {
             self.enqueue(session, output, spec, args);
             return Err(Flow::Next);
         }
-        if self.is_cold() && self.fetches(session, spec, args) {
-            return Err(Flow::Retry(Wait::Job));
+        let is_cold = self.is_cold();
+        if is_cold && fetch::lacks_keys(self, session, spec, args) {
+            return Err(Flow::Retry(Wait::Disk));
         }
         let queue_id = self.queue_of(needed, session, spec, args);
         let writes = spec.needs_lock();
@@ -319,7 +288,8 @@ impl Turn<'_> {
         let follows = output.is_held() || session.sender != Sender::Client;
         let visibility =
             if writes || follows { Visibility::Uncommitted } else { Visibility::Committed };
-        Ok(Prepared { spec, needed, queue_id, visibility })
+        let is_attempt = is_cold && fetch::may_attempt(session, spec);
+        Ok(Prepared { spec, needed, queue_id, visibility, is_attempt })
     }
 
     /// Runs a command and writes its reply.
@@ -328,7 +298,7 @@ impl Turn<'_> {
         session: &mut Session,
         output: &mut Output,
         args: Args<'_>,
-        Prepared { spec, needed, queue_id, visibility }: Prepared,
+        Prepared { spec, needed, queue_id, visibility, is_attempt }: Prepared,
     ) -> Flow {
         let (start, protocol) = (output.end(), session.protocol);
         let kind = timing::kind_of(session, spec);
@@ -343,6 +313,9 @@ impl Turn<'_> {
         self.access.reader.refresh_time();
         self.access.select(session.database);
         session.client.last_command.store(spec.id.index() + 1, Ordering::Relaxed);
+        if is_attempt {
+            self.access.attempt.begin();
+        }
         let mut context =
             ServerContext::new(self, session, spec.entry(), queue_id, (Mode::Single, visibility));
         let server = context.server();
@@ -353,6 +326,10 @@ impl Turn<'_> {
         let is_cut = reply.is_cut();
         server.data.memory.hand_over(&reply);
         let (depends, after) = (context.call.depends, context.after);
+        if is_attempt && self.has_missed(session) {
+            output.truncate(start);
+            return Flow::Retry(Wait::Disk);
+        }
         if is_cut && result.is_ok() {
             output.truncate(start);
             result = session.end_with_long_reply();
@@ -452,6 +429,21 @@ impl Turn<'_> {
                 Flow::Blocked(Wait::Job)
             }
         }
+    }
+
+    /// Ends the attempt at a request. After a miss, takes back all but its reply.
+    #[cold]
+    fn has_missed(&mut self, session: &mut Session) -> bool {
+        let access = &mut self.access;
+        if !access.attempt.end(&mut access.guard) {
+            self.cold_reads.found();
+            return false;
+        }
+        let waiting = &mut session.waiting;
+        waiting.counted_lookups = waiting.counted_lookups.max(access.element_reads.lookups);
+        waiting.reads_elements |= std::mem::take(&mut access.needs_records_lock);
+        self.published.clear();
+        true
     }
 
     /// Holds the reply from `start` on until the batch on which it depends has completed.

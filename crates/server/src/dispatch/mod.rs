@@ -11,6 +11,7 @@
 //! | `evaluate` | checks and runs the requests of a connection |
 //! | `permit` | checks whether a request may run, and answers refused ones |
 //! | `locked_keys` | checks whether a request waits for a write lock |
+//! | `fetch` | repeats a request after another thread has read its records from the disk |
 //! | `route` | decides on which node a command runs |
 //! | `follower_reads` | reads from a replica that does not lead |
 //! | `confirm` | checks after the evaluation whether this node still leads |
@@ -20,6 +21,7 @@
 
 mod confirm;
 mod evaluate;
+pub(crate) mod fetch;
 mod follower_reads;
 mod forward;
 mod locked_keys;

@@ -26,7 +26,9 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         let began = self.turn.begin_part();
         let result = work(self);
-        self.turn.note(self.session, spec, args, (&result).into());
+        if !self.turn.access.attempt.has_missed() {
+            self.turn.note(self.session, spec, args, (&result).into());
+        }
         self.turn.began = began;
         result
     }
@@ -72,13 +74,11 @@ impl ServerContext<'_, '_> {
             observers::show_script(self, args);
         }
         let start = reply.buffer().len();
-        let mut result = match args.len() > MAX_ARGUMENTS_ON_WORKER {
-            true if self.data().work().has_many_arguments(args) => {
-                long_commands::start(self, args, reply)
-            }
-            true => self.call_long(args, reply),
-            false => self.call(args, reply),
-        };
+        let is_usual = args.len() <= MAX_ARGUMENTS_ON_WORKER && self.session.waiting.fetches == 0;
+        let mut result = if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
+        if self.turn.access.attempt.has_missed() {
+            return result;
+        }
         if result.is_err() && self.data().work().needs_other_thread() {
             reply.buffer().truncate(start);
             self.turn.access.copies.end();
@@ -128,6 +128,25 @@ impl ServerContext<'_, '_> {
             self.after = deferred.into();
         }
         result
+    }
+
+    /// Calls a command that has many arguments or has missed records, here or on another thread.
+    #[cold]
+    fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let waiting = &self.session.waiting;
+        let needs_no_session = matches!(self.handler, Handler::Data(_)) && !self.spec.changes_session();
+        let keeps_missing = waiting.has_fetched_enough() && needs_no_session;
+        if self.mode == Mode::Single {
+            self.turn.access.element_reads.counted_lookups = waiting.counted_lookups;
+        }
+        let mut data = self.data();
+        if data.work().has_many_arguments(args) || keeps_missing && data.work().is_movable() {
+            long_commands::start(self, args, reply)
+        } else if args.len() > MAX_ARGUMENTS_ON_WORKER {
+            self.call_long(args, reply)
+        } else {
+            self.call(args, reply)
+        }
     }
 
     /// As [`call`](ServerContext::call), and counts the lists and tables that a command makes of its arguments.

@@ -58,11 +58,12 @@ pub(crate) fn start(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let is_unparsed = cx.data().work().has_many_arguments(args);
+    let is_unparsed =
+        cx.session.waiting.has_fetched_enough() || cx.data().work().has_many_arguments(args);
+    let reads = &cx.turn.access.element_reads;
     let long = LongCommand {
-        has_other_keys: cx.turn.access.element_reads.has_other_keys
-            || is_unparsed && cx.spec.may_use_undeclared_keys(),
-        counted_lookups: Cell::new(cx.turn.access.element_reads.lookups),
+        has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
+        counted_lookups: Cell::new(reads.lookups.max(reads.counted_lookups)),
         replies: cx.session.replies,
         detached: Detached::of(cx),
         request: OwnedRequest::copy(args),

@@ -3,6 +3,7 @@
 //! ```text
 //!  EVAL ─▶ run: on the worker, while it holds the queue of the script's keys
 //!            │ ends ─▶ its effects are in the open batch, as those of a transaction
+//!            │ misses a record ─▶ its effects are taken back, and it runs again after the fetch
 //!            │ takes too long ─▶ its effects are taken back, and it starts again in
 //!            ▼
 //!          long: on a thread of its own, with a private queue; others go on meanwhile
@@ -130,7 +131,8 @@ pub(crate) fn run(
 ) -> CommandResult {
     program.check(cx)?;
     let allowance = if cx.mode == Mode::Single { Allowance::Trial } else { cx.turn.allowance };
-    let is_long = matches!(&program, Program::Script(script) if is_long(script));
+    let is_long = cx.session.waiting.has_fetched_enough()
+        || matches!(&program, Program::Script(script) if is_long(script));
     if allowance == Allowance::Spent {
         return Err(NOT_RUN);
     } else if allowance == Allowance::Trial && is_long {
@@ -158,10 +160,11 @@ pub(crate) fn run(
     let database = cx.session.database;
     let mut host = ScriptHost::new(cx, undo.savepoint.operations, rights, place, resolver);
     let mut outcome = program.run(&server.config, (args, keys), &mut host, reply);
-    if host.is_locked_out() {
+    let has_missed = host.has_missed();
+    if host.is_locked_out() || has_missed {
         outcome = Ok(Err(RunError::Stopped));
     }
-    if let Ok(outcome) = &outcome {
+    if let Some(outcome) = outcome.as_ref().ok().filter(|_| !has_missed) {
         host.finish(outcome);
     }
     // `SELECT` changes the database of the script only.
@@ -174,6 +177,9 @@ pub(crate) fn run(
         Err(error) => {
             // Half of a script must not take effect.
             undo.restore(cx, reply);
+            if has_missed {
+                return Err(aryavarth::Error::NotInMemory.into());
+            }
             if let RunError::Raised { text, .. } = error {
                 return Err(CommandError::new(text));
             }

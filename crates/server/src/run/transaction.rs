@@ -10,7 +10,7 @@
 
 mod long;
 mod role_change;
-mod scripted;
+mod trial;
 
 use std::sync::atomic::Ordering;
 
@@ -28,6 +28,7 @@ use aryavarth_values::integer;
 use aryavarth_write_path::{QueueGuard, State, WatchFlag, WriteQueues, planted};
 
 pub(crate) use self::long::is_long;
+pub(crate) use self::trial::is_repeatable;
 use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
 use crate::proxy::replicated::Replicated;
@@ -98,8 +99,9 @@ pub(crate) fn run(
         forget_watched(cx);
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
+    let keeps_missing = cx.session.waiting.has_fetched_enough() && long::is_movable(&transaction);
     if !transaction.has_errors
-        && (is_long(&transaction) || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
+        && (keeps_missing || is_long(&transaction) || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
     }
@@ -108,12 +110,14 @@ pub(crate) fn run(
         cx.data().limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
-    let are_unchanged =
-        are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
-    if are_unchanged && !transaction.has_errors && transaction.has_script() {
+    let are_unchanged = are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
+    let is_trial = transaction.has_script() || cx.turn.access.attempt.is_running();
+    if are_unchanged && !transaction.has_errors && is_trial {
         let outcome = check_log(cx.queue(), &transaction)
-            .and_then(|()| scripted::run(cx, transaction, resolver, reply));
-        forget_watched(cx);
+            .and_then(|()| trial::run(cx, transaction, resolver, reply));
+        if !cx.turn.access.attempt.has_missed() {
+            forget_watched(cx);
+        }
         return outcome;
     }
     forget_watched(cx);
@@ -187,7 +191,7 @@ fn run_while(
                 return Err(aborted(NO_MEMORY_TEXT));
             }
         }
-        if !continues(cx.turn.allowance) {
+        if cx.turn.access.attempt.has_missed() || !continues(cx.turn.allowance) {
             break;
         }
     }
@@ -267,7 +271,7 @@ fn run_queued(
         permit(cx, entry.0, args)?;
         cx.run_part(entry, cx.call.first_own, args, reply)
     });
-    let text = result.err()?.to_string();
+    let text = result.err().filter(|_| !cx.turn.access.attempt.has_missed())?.to_string();
     cx.turn.stats.error(&text);
     reply.buffer().truncate(start);
     reply.error(&text);

@@ -78,18 +78,16 @@ impl<'s> Turn<'s> {
         self.server
     }
 
-    /// Whether recent reads have waited for the disk. Prefetching might then wait, too.
+    /// Whether reads are likely to need the disk.
     #[inline]
     pub fn is_cold(&self) -> bool {
-        self.cold_reads.is_active(self.began)
+        self.access.data.store.exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
     /// Prefetches what reading these keys will need, all at once.
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        if !self.is_cold() {
-            // The requests of a pipeline often have the same key.
-            let mut last = None;
-            self.access.reader.prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
-        }
+        // The requests of a pipeline often have the same key.
+        let mut last = None;
+        self.access.reader.prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
     }
 }

@@ -7,7 +7,7 @@ use aryavarth_settings::LiveConfig;
 
 use super::connection::{BlockedOn, Connection};
 use crate::command::registry;
-use crate::dispatch::{Flow, Wait};
+use crate::dispatch::{Flow, Wait, fetch};
 use crate::run::Turn;
 
 /// Bytes of replies and published messages of a connection after which the worker continues with others.
@@ -71,6 +71,10 @@ pub(super) fn evaluate(
                 used += ahead.length(number);
             }
             if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
+                if wait == Wait::Disk {
+                    let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
+                    fetch::start(&mut turn, &mut connection.session, next);
+                }
                 connection.blocked_on = wait.into();
                 connection.decoder.restart();
                 return used;
@@ -116,7 +120,7 @@ fn named_element(args: Args<'_>) -> Option<(&[u8], &[u8])> {
 impl From<Wait> for BlockedOn {
     fn from(wait: Wait) -> BlockedOn {
         match wait {
-            Wait::Job => BlockedOn::Job,
+            Wait::Job | Wait::Disk => BlockedOn::Job,
             Wait::Until(moment) => BlockedOn::Until(moment),
             Wait::WriteLock => BlockedOn::WriteLock,
             Wait::Pause(moment) => BlockedOn::Pause(moment),

@@ -5,6 +5,7 @@
 
 mod changes;
 mod corruption;
+mod cold;
 mod crash;
 #[path = "../support/embedded.rs"]
 mod embedded;

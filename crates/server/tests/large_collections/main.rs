@@ -12,6 +12,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod bloom;
+mod cold;
 #[path = "../support/embedded.rs"]
 mod embedded;
 mod field_expiry;
@@ -47,7 +48,10 @@ struct Test {
 
 impl Test {
     fn new(durability: &'static str) -> Test {
-        let server = Embedded::start(TestServer::new().set("durability", durability));
+        Test::of(Embedded::start(TestServer::new().set("durability", durability)))
+    }
+
+    fn of(server: Embedded) -> Test {
         let client = server.client();
         let models: Vec<Box<dyn Model>> = vec![
             Box::new(lists::Lists::default()),
@@ -107,6 +111,16 @@ impl Test {
         check(steps, &replies, context);
     }
 
+    /// A few random commands.
+    fn draw(&mut self, random: &mut Rng) -> Vec<Step> {
+        let length = if random.bool() { 1 } else { random.usize(1..40) };
+        let step = |_| {
+            let model = random.usize(..self.models.len());
+            self.models[model].step(random)
+        };
+        (0..length).map(step).collect()
+    }
+
     /// Reads everything.
     fn check_all(&mut self, context: &str) {
         let steps: Vec<Step> = self.models.iter().flat_map(|model| model.read_all()).collect();
@@ -129,13 +143,7 @@ fn run(durability: &'static str, seed: u64, rounds: usize) {
     let (mut random, mut test) = (Rng::with_seed(seed), Test::new(durability));
     for round in 0..rounds {
         let context = format!("{durability}, seed {seed}, round {round}");
-        let length = if random.bool() { 1 } else { random.usize(1..40) };
-        let steps: Vec<Step> = (0..length)
-            .map(|_| {
-                let model = random.usize(..test.models.len());
-                test.models[model].step(&mut random)
-            })
-            .collect();
+        let steps = test.draw(&mut random);
         match random.u8(..3) {
             0 => test.run_transaction(&steps, &context),
             _ => test.run(&steps, &context),

@@ -34,6 +34,10 @@ impl Elements<'_, '_, '_> {
     /// # Errors
     /// Also if there are more than 512 MiB: they remain in memory until they are committed.
     pub fn copy_to(&mut self, copy: CollectionId) -> CommandResult {
+        if self.cx.access.attempt.is_running() {
+            // Finds the misses first. Copies that were written ahead cannot be taken back.
+            self.size()?;
+        }
         let (mut walk, mut bytes) = (self.walk_parts()?, 0);
         self.cx.work().finish_on_thread();
         while let Some(element) = walk.next(self)? {

@@ -2,12 +2,14 @@
 
 use std::ops::Bound;
 
-use aryavarth::{Keyspace, OrderedView, Range, Snapshot};
+use aryavarth::{Keyspace, OrderedView, Range, Snapshot, Waiting};
 
 pub(super) struct StoredElements<'s> {
     pub keyspace: &'s Keyspace,
     /// `None` for the newest elements.
     pub snapshot: Option<Snapshot>,
+    /// Applies to all reads, also to those of a [`range`](StoredElements::range).
+    pub waiting: Waiting,
 }
 
 impl StoredElements<'_> {
@@ -19,7 +21,9 @@ impl StoredElements<'_> {
         mut take: impl FnMut(&[u8]) -> R,
     ) -> aryavarth::Result<Option<R>> {
         match &self.snapshot {
-            None => self.keyspace.reader().read(key, |entry| take(entry.value)),
+            None => {
+                self.waiting.during(|| self.keyspace.reader().read(key, |entry| take(entry.value)))
+            }
             Some(snapshot) => snapshot.read_entry(self.keyspace, key, |entry| take(entry.value)),
         }
     }
@@ -30,7 +34,7 @@ impl StoredElements<'_> {
         read: impl FnMut(&OrderedView<'_>) -> aryavarth::Result<T>,
     ) -> aryavarth::Result<T> {
         match &self.snapshot {
-            None => self.keyspace.in_order(read),
+            None => self.waiting.during(|| self.keyspace.in_order(read)),
             Some(snapshot) => snapshot.in_order(self.keyspace, read),
         }
     }

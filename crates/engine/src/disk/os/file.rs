@@ -18,7 +18,8 @@ use std::sync::{Mutex, PoisonError};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::{give_to_owner, name_link, own_file};
+use super::direct::DirectReads;
+use super::{give_to_owner, name_link, own_file, own_file_with};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
 
@@ -62,7 +63,7 @@ pub(super) struct OsFile {
 #[derive(Debug)]
 enum Handle {
     /// The file is closed. It is opened again by `path` when it is needed.
-    ReadOnly { identity: Identity },
+    ReadOnly { identity: Identity, direct: DirectReads },
     Writable {
         file: File,
         capacity: u64,
@@ -142,7 +143,10 @@ impl OsFile {
         let length = metadata.len();
         Ok(OsFile {
             path: path.to_owned(),
-            handle: Handle::ReadOnly { identity: Identity::of(&metadata) },
+            handle: Handle::ReadOnly {
+                identity: Identity::of(&metadata),
+                direct: DirectReads::default(),
+            },
             mapping: map(via, length, |length| Mapping::read_only(file, length)),
             length: AtomicU64::new(length),
         })
@@ -167,9 +171,9 @@ impl OsFile {
         })
     }
 
-    /// Opens the file of a read-only handle again.
-    fn reopen(&self, identity: Identity) -> io::Result<File> {
-        let file = own_file().read(true).open(&self.path).map_err(name_link)?;
+    /// Opens the file of a read-only handle again, with further flags.
+    fn reopen(&self, identity: Identity, flags: i32) -> io::Result<File> {
+        let file = own_file_with(flags).read(true).open(&self.path).map_err(name_link)?;
         if Identity::of(&file.metadata()?) == identity {
             return Ok(file);
         }
@@ -199,12 +203,19 @@ impl DiskFile for OsFile {
         self.range(offset, length).ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut bytes = vec![0; length];
         match &self.handle {
-            Handle::ReadOnly { identity } => {
-                self.reopen(*identity)?.read_exact_at(&mut bytes, offset)?;
+            Handle::ReadOnly { identity, .. } => {
+                self.reopen(*identity, 0)?.read_exact_at(&mut bytes, offset)?;
             }
             Handle::Writable { file, .. } => file.read_exact_at(&mut bytes, offset)?,
         }
         Ok(bytes)
+    }
+
+    /// Only for sealed files: in others, a direct read would have to wait for their writes.
+    fn read_directly(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
+        let Handle::ReadOnly { identity, direct } = &self.handle else { return None };
+        self.range(offset, length)?;
+        direct.read((offset, length), |flags| self.reopen(*identity, flags))
     }
 
     fn lend(&self, offset: u64, length: usize) -> Option<&[u8]> {
@@ -224,7 +235,8 @@ impl DiskFile for OsFile {
     fn is_resident(&self, offset: u64, length: usize) -> bool {
         match (&self.mapping, self.range(offset, length)) {
             (Some(mapping), Some(start)) => mapping.is_resident(start, length),
-            _ => false,
+            // Unknown without a mapping.
+            (_, start) => start.is_some(),
         }
     }
 
@@ -310,7 +322,7 @@ impl DiskFile for OsFile {
 
     fn sync(&self) -> io::Result<()> {
         match &self.handle {
-            Handle::ReadOnly { identity } => self.reopen(*identity)?.sync_all(),
+            Handle::ReadOnly { identity, .. } => self.reopen(*identity, 0)?.sync_all(),
             Handle::Writable { file, writes, ahead, .. } => {
                 writes.store(0, Ordering::Relaxed);
                 ahead.syncs.fetch_add(1, Ordering::Relaxed);

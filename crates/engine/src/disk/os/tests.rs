@@ -446,3 +446,18 @@ fn the_machine_has_space_clocks_and_chance() {
     numbers.dedup();
     assert_eq!(numbers.len(), 100);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn direct_reads_return_the_bytes_of_any_range() {
+    // The folder for temporary files may be in memory, where there are no direct reads.
+    let folder = Folder { directory: tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap() };
+    let length = PAGE + 100;
+    assert_eq!(folder.create("file", length).read_directly(0, 8), None, "the file is not sealed");
+    let (file, bytes) = (open(&folder.path("file"), Access::ReadOnly).unwrap(), pattern(length));
+    for (offset, length) in [(0, 512), (8, 8), (4090, 20), (1000, 9000), (PAGE as usize - 8, 108)] {
+        let read = file.read_directly(offset as u64, length);
+        assert_eq!(read.as_deref(), Some(&bytes[offset..offset + length]));
+    }
+    assert_eq!(file.read_directly(PAGE, 101), None);
+}

@@ -203,7 +203,12 @@ impl SimDisk {
 
     /// Number of reads that had to wait because a page was not in memory.
     pub fn cold_reads(&self) -> u64 {
-        self.lock_machine().page_cache.cold_reads()
+        self.cold_reads_of("")
+    }
+
+    /// The same for the threads whose names begin with `thread`.
+    pub fn cold_reads_of(&self, thread: &str) -> u64 {
+        self.lock_machine().page_cache.cold_reads(thread)
     }
 
     /// Advances both clocks.

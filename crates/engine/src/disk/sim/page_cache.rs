@@ -1,6 +1,6 @@
 //! Which pages of files are in memory: all, except for those that a test has evicted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::state::FileId;
@@ -14,16 +14,17 @@ type Page = (FileId, u64);
 #[derive(Debug, Default)]
 pub(super) struct PageCache {
     evicted: BTreeSet<Page>,
-    /// Number of reads that found evicted pages.
-    cold_reads: u64,
+    /// Number of reads that found evicted pages, by the name of their thread.
+    cold_reads: BTreeMap<String, u64>,
     pub(super) bytes_read: u64,
     /// Bytes of evicted pages that were loaded again.
     pub(super) bytes_loaded: u64,
 }
 
 impl PageCache {
-    pub(super) fn cold_reads(&self) -> u64 {
-        self.cold_reads
+    /// Of the threads whose names begin with `thread`.
+    pub(super) fn cold_reads(&self, thread: &str) -> u64 {
+        self.cold_reads.iter().filter(|(name, _)| name.starts_with(thread)).map(|(_, it)| it).sum()
     }
 
     /// Evicts a file of this length.
@@ -47,7 +48,8 @@ impl PageCache {
     pub(super) fn read(&mut self, file: FileId, offset: u64, length: usize) {
         self.bytes_read += length as u64;
         if !self.has(file, offset, length) {
-            self.cold_reads += 1;
+            let name = std::thread::current().name().unwrap_or_default().to_owned();
+            *self.cold_reads.entry(name).or_default() += 1;
             self.load(file, offset, length);
         }
     }

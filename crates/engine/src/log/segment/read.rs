@@ -1,14 +1,18 @@
-//! Reads the records of a segment, from the mapping of its file or by system calls.
+//! Reads the records of a segment, from the record cache, from the mapping of its file, or by system
+//! calls.
 
 use std::borrow::Cow;
 use std::cmp;
 use std::io;
 
 use super::Segment;
+use super::cached::Cached;
 use crate::cpu_cache::prefetch;
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis};
+use crate::log::misses::Need;
+use crate::manifest::Role;
 use crate::reclaim::Guard;
 use crate::record::{self, Header, Kind, Malformed, Record};
 
@@ -21,9 +25,6 @@ const LONG_RECORD: usize = 16 << 10;
 /// Bytes of two values that are compared before the whole record is read and checked. Most
 /// different values already differ here.
 const COMPARED_FIRST: usize = 256;
-
-/// The smallest page size of all supported systems.
-const SMALLEST_PAGE: u64 = 4 << 10;
 
 #[inline]
 fn read_bytes(
@@ -48,6 +49,15 @@ pub struct Found {
     pub kind: Kind,
 }
 
+impl Found {
+    /// `None` if the record has another key.
+    fn of(header: &Header, record: &Record<'_>, key: &[u8]) -> Option<Found> {
+        let Record { sequence, expires_at, kind, .. } = *record;
+        let length = header.record_length();
+        (record.key == key).then_some(Found { length, sequence, expires_at, kind })
+    }
+}
+
 /// How bytes are read.
 #[derive(Clone, Copy)]
 enum Source {
@@ -58,30 +68,41 @@ enum Source {
 }
 
 impl Segment {
-    /// Whether the record at `offset` can be read without waiting for the device, as far as the
-    /// operating system knows.
-    pub fn is_resident(&self, guard: &Guard, offset: u64) -> bool {
-        let file = &**self.file.load(guard).expect("a segment always has a file");
-        let readable = self.end().saturating_sub(offset);
-        let first = readable.min(record::HEADER_LENGTH as u64) as usize;
-        if !file.is_resident(offset, first) {
-            return false;
-        }
-        let header = file.read(offset, first).ok().and_then(|bytes| Header::decode(&bytes).ok());
-        header.is_none_or(|header| {
-            let length = header.record_length().min(readable);
-            let is_within_page = offset % SMALLEST_PAGE + length <= SMALLEST_PAGE;
-            is_within_page || file.is_resident(offset, length as usize)
-        })
-    }
-
     /// Reads the record at `offset`, checks it and passes it to `take`. If the device fails during
     /// the first read, `take` is called twice, and its last result is returned.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the record is invalid, [`Error::Io`] if it cannot be read.
+    /// [`Error::Corrupt`] if the record is invalid, [`Error::Io`] if it cannot be read,
+    /// [`Error::NotInMemory`] if this thread must not wait for it.
     #[inline]
     pub fn record<R>(
+        &self,
+        guard: &Guard,
+        offset: u64,
+        mut take: impl FnMut(&Header, &Record<'_>) -> R,
+    ) -> Result<R> {
+        if self.may_be_cold() {
+            return self.cold_record(guard, offset, &mut take);
+        }
+        self.stored_record(guard, offset, take)
+    }
+
+    #[cold]
+    fn cold_record<R>(
+        &self,
+        guard: &Guard,
+        offset: u64,
+        take: &mut impl FnMut(&Header, &Record<'_>) -> R,
+    ) -> Result<R> {
+        match self.cached(guard, offset, Need::Record)? {
+            Some(Cached { header, bytes }) => Ok(take(&header, &header.view(&bytes))),
+            None => self.any_record(guard, offset, take),
+        }
+    }
+
+    /// As [`record`](Segment::record), but always reads the file, and waits for it.
+    #[inline]
+    pub fn stored_record<R>(
         &self,
         guard: &Guard,
         offset: u64,
@@ -127,6 +148,9 @@ impl Segment {
 
     /// The header of the record at `offset`. Does not check the checksum, as the rest is not read.
     pub fn header(&self, guard: &Guard, offset: u64) -> Result<Header> {
+        if let Some(cached) = self.cached(guard, offset, Need::Record)? {
+            return Ok(cached.header);
+        }
         let readable = self.end().saturating_sub(offset);
         let length = readable.min(record::HEADER_LENGTH as u64) as usize;
         self.read_with(guard, |file, source| {
@@ -142,7 +166,7 @@ impl Segment {
         guard: &Guard,
         mut read: impl FnMut(&dyn DiskFile, Source) -> Result<R>,
     ) -> Result<R> {
-        let file = &**self.file.load(guard).expect("a segment always has a file");
+        let file = self.open_file(guard);
         if !file.has_faulted() {
             let answer = read(file, Source::Mapped);
             if !file.has_faulted() {
@@ -157,27 +181,39 @@ impl Segment {
     /// A match needs no checksum, because the bytes equal the key. A mismatch is accepted only if
     /// the checksum matches. Otherwise corruption could make an existing key appear missing.
     pub fn match_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<Option<Found>> {
-        let file = &**self.file.load(guard).expect("a segment always has a file");
+        if self.may_be_cold()
+            && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
+        {
+            return Ok(Found::of(&header, &header.view(&bytes), key));
+        }
+        let file = self.open_file(guard);
         if !file.has_faulted()
             && let Some(found) = self.match_key_unproven(file, offset, key)
             && !file.has_faulted()
         {
             return Ok(Some(found));
         }
-        self.match_key_proven(guard, offset, key)
+        self.stored_record(guard, offset, |header, record| Found::of(header, record, key))
     }
 
     /// Compares the key of the record at `offset` with `key`. As for
     /// [`match_key`](Segment::match_key), only equal keys need no checksum.
     pub fn compare_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<cmp::Ordering> {
-        let file = &**self.file.load(guard).expect("a segment always has a file");
+        // Compaction has sorted the survivors, so the search will compare with records nearby.
+        let need = if self.role == Role::Survivors { Need::Neighbours } else { Need::Record };
+        if self.may_be_cold()
+            && let Some(Cached { header, bytes }) = self.cached(guard, offset, need)?
+        {
+            return Ok(bytes[header.key_range()].cmp(key));
+        }
+        let file = self.open_file(guard);
         if !file.has_faulted()
             && self.match_key_unproven(file, offset, key).is_some()
             && !file.has_faulted()
         {
             return Ok(cmp::Ordering::Equal);
         }
-        self.record(guard, offset, |_, record| record.key.cmp(key))
+        self.stored_record(guard, offset, |_, record| record.key.cmp(key))
     }
 
     /// As [`match_key`](Segment::match_key), but always checks the checksum.
@@ -187,14 +223,7 @@ impl Segment {
         offset: u64,
         key: &[u8],
     ) -> Result<Option<Found>> {
-        self.record(guard, offset, |header, record| {
-            (record.key == key).then(|| Found {
-                length: header.record_length(),
-                sequence: record.sequence,
-                expires_at: record.expires_at,
-                kind: record.kind,
-            })
-        })
+        self.record(guard, offset, |header, record| Found::of(header, record, key))
     }
 
     fn match_key_unproven(&self, file: &dyn DiskFile, offset: u64, key: &[u8]) -> Option<Found> {
@@ -215,7 +244,7 @@ impl Segment {
         if header.kind() != Kind::Set || header.value_length() != value.len() {
             return false;
         }
-        let file = &**self.file.load(guard).expect("a segment always has a file");
+        let file = self.open_file(guard);
         let (start, first) = (header.key_range().end as u64, value.len().min(COMPARED_FIRST));
         let begins_alike =
             file.read(offset + start, first).is_ok_and(|bytes| *bytes == value[..first]);

@@ -107,7 +107,9 @@ impl Segments {
         let slot = self.take_slot()?;
         let made = self.create_file(&entry, capacity).and_then(|file| {
             let salt = Salt::new(self.store, entry.id);
-            let segment = Arc::new(Segment::new(&entry, slot, salt, path.clone(), file, capacity));
+            let segment =
+                Segment::new(&entry, slot, salt, path.clone(), file, capacity, &self.memory);
+            let segment = Arc::new(segment);
             registry.by_id.insert(entry.id, Arc::clone(&segment));
             registry.next_segment = entry.id.next();
             self.save(&registry)?;

@@ -240,7 +240,7 @@ impl Range {
             let count = self.length.min(left as usize);
             places.clear();
             places.extend((0..count).filter_map(|_| end.step(&mut cursor)));
-            contents.announce(&self.keyspace.state, &places, &guard);
+            contents.require(&self.keyspace.state, &places, &guard)?;
             stretch.reserve(places.len());
             for (number, place) in places.iter().enumerate() {
                 if number.is_multiple_of(GROUP) {

@@ -110,6 +110,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         self.is_locked_out
     }
 
+    /// Whether one of its commands has needed the disk. The script then runs again.
+    pub fn has_missed(&self) -> bool {
+        self.cx.turn.access.attempt.has_missed()
+    }
+
     /// Called after the script.
     pub fn finish(mut self, outcome: &Result<(), RunError>) {
         if !matches!(outcome, Err(RunError::Raised { is_counted: true, .. })) {
@@ -277,6 +282,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
 impl Host for ScriptHost<'_, '_, '_> {
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
+        if self.has_missed() {
+            return reply.error("ERR A record is not in memory");
+        }
         self.count_error();
         let (args, start) = (words.args(), reply.buffer().len());
         let admitted = self.admit(args);
@@ -320,7 +328,7 @@ impl Host for ScriptHost<'_, '_, '_> {
             }
             Place::Transaction { .. } => false,
         };
-        if is_over || self.is_locked_out { Verdict::Stop } else { self.check_time() }
+        if is_over || self.is_locked_out || self.has_missed() { Verdict::Stop } else { self.check_time() }
     }
 
     fn check_time(&mut self) -> Verdict {

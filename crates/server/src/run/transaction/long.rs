@@ -39,12 +39,17 @@ struct LongTransaction {
 
 /// Whether a transaction runs on another thread because of its many arguments.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
-    let is_movable = |spec: &Spec| {
-        !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) && !spec.is_about_all_keys
-    };
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
-    arguments > MAX_ARGUMENTS_ON_WORKER
-        && transaction.commands().all(|(spec, _)| is_movable(spec) && !spec.changes_session())
+    arguments > MAX_ARGUMENTS_ON_WORKER && is_movable(transaction)
+}
+
+/// Whether all commands of a transaction can run on another thread.
+pub(super) fn is_movable(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| {
+        !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI))
+            && !spec.is_about_all_keys
+            && !spec.changes_session()
+    })
 }
 
 /// Runs a transaction while the connection waits.

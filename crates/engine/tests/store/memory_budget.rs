@@ -1,0 +1,176 @@
+//! A store that is larger than its memory: the record cache, and reads that refuse to wait.
+
+use std::sync::Arc;
+
+use aryavarth::disk::sim::SimDisk;
+use aryavarth::{Durability, Error, Keyspace, KvStore, Maintenance, Misses, Options, Waiting};
+
+const KEYS: usize = 4000;
+/// A fifth of the log.
+const BUDGET: u64 = 400 << 10;
+
+fn key(number: usize) -> String {
+    format!("session:{number:06}")
+}
+
+fn value(number: usize) -> Vec<u8> {
+    format!("{number:>480}").into_bytes()
+}
+
+/// Every fortieth key: each on a page of its own.
+fn hot() -> impl Iterator<Item = usize> {
+    (0..KEYS).step_by(40)
+}
+
+fn options(budget: u64) -> Options {
+    let options = Options::default().segment_size(256 << 10).memory_budget(budget);
+    options.maintenance(Maintenance::Manual).durability(Durability::Os)
+}
+
+/// A store of which no page is in memory.
+fn cold_store(budget: u64) -> (SimDisk, KvStore) {
+    let disk = SimDisk::new();
+    let store = KvStore::open_with("/store", options(budget).disk(Arc::new(disk.clone()))).unwrap();
+    (0..KEYS).for_each(|number| _ = store.set(key(number), value(number)).unwrap());
+    store.set_memory_budget(budget);
+    disk.evict_pages();
+    (disk, store)
+}
+
+/// Reads the hot keys from a cold page cache. Returns how many reads have waited.
+fn waits_for_hot(disk: &SimDisk, store: &KvStore) -> u64 {
+    disk.evict_pages();
+    let before = disk.cold_reads();
+    hot().for_each(|number| assert_eq!(store.get(key(number)).unwrap(), Some(value(number))));
+    disk.cold_reads() - before
+}
+
+#[test]
+fn hot_records_outlast_their_pages() {
+    let (disk, store) = cold_store(BUDGET);
+    assert!(waits_for_hot(&disk, &store) >= 100);
+    assert_eq!(waits_for_hot(&disk, &store), 0);
+    let stats = store.stats();
+    assert_eq!((stats.cached_records, stats.disk_reads), (100, 100));
+}
+
+#[test]
+fn nothing_is_cached_while_the_log_fits() {
+    let (disk, store) = cold_store(100 * BUDGET);
+    waits_for_hot(&disk, &store);
+    assert_eq!(store.stats().cache_bytes, 0);
+}
+
+#[test]
+fn the_cache_keeps_within_a_budget_that_changes() {
+    let (disk, store) = cold_store(BUDGET);
+    for number in 0..KEYS {
+        disk.evict_pages();
+        store.get(key(number)).unwrap();
+    }
+    assert!((BUDGET / 2..BUDGET).contains(&store.cache_bytes()));
+    store.set_memory_budget(BUDGET / 4);
+    assert!((1..BUDGET / 4).contains(&store.cache_bytes()));
+    store.set_memory_budget(u64::MAX);
+    assert_eq!(store.cache_bytes(), 0);
+}
+
+#[test]
+fn iteration_does_not_fill_the_cache() {
+    let (_, store) = cold_store(BUDGET);
+    assert_eq!(store.iter().count(), KEYS);
+    assert_eq!(store.stats().cached_records, 0);
+}
+
+#[test]
+fn replaced_records_leave_the_cache() {
+    let (disk, store) = cold_store(BUDGET);
+    waits_for_hot(&disk, &store);
+    store.set(key(0), "new").unwrap();
+    store.remove(key(40)).unwrap();
+    assert_eq!(store.stats().cached_records, 98);
+    assert_eq!(
+        (store.get(key(0)).unwrap(), store.get(key(40)).unwrap()),
+        (Some("new".into()), None)
+    );
+}
+
+#[test]
+fn records_stay_cached_when_compaction_moves_them() {
+    let (disk, store) = cold_store(BUDGET);
+    waits_for_hot(&disk, &store);
+    (1..KEYS).step_by(2).for_each(|number| _ = store.remove(key(number)).unwrap());
+    assert!(store.compact().unwrap().segments > 5);
+    assert_eq!(waits_for_hot(&disk, &store), 0);
+    assert_eq!(store.stats().cached_records, 100);
+}
+
+#[test]
+fn a_corrupt_record_is_not_cached() {
+    let (disk, store) = cold_store(BUDGET);
+    let position = |contents: Vec<u8>| contents.windows(480).position(|it| it == value(40));
+    let found = disk
+        .files()
+        .into_iter()
+        .find_map(|(path, _)| position(disk.contents(&path)).map(|offset| (path, offset as u64)));
+    let (path, offset) = found.unwrap();
+    disk.flip_bit(&path, offset, 0);
+    for _ in 0..2 {
+        disk.evict_pages();
+        assert!(store.get(key(40)).unwrap_err().is_corruption());
+    }
+    assert_eq!(store.stats().cached_records, 0);
+}
+
+/// Repeats `read` as a server does. Returns its result, and the number of fetches.
+fn without_waiting<T>(
+    (disk, store): (&SimDisk, &KvStore),
+    read: impl Fn() -> aryavarth::Result<T>,
+) -> (T, usize) {
+    for fetches in 0..20 {
+        let before = disk.cold_reads();
+        let result = Waiting::Refused.during(&read);
+        assert_eq!(disk.cold_reads(), before, "the read has waited");
+        if !Misses::exist() {
+            return (result.unwrap(), fetches);
+        }
+        assert!(matches!(result, Err(Error::NotInMemory)));
+        store.fetch(Misses::take());
+    }
+    panic!("the fetches do not help");
+}
+
+#[test]
+fn a_read_that_must_not_wait_succeeds_after_one_fetch() {
+    for budget in [0, BUDGET, u64::MAX] {
+        let (disk, store) = cold_store(budget);
+        let read = without_waiting((&disk, &store), || store.get(key(1234)));
+        assert_eq!(read, (Some(value(1234)), 1));
+        assert_eq!(without_waiting((&disk, &store), || store.get("missing")), (None, 0));
+    }
+}
+
+#[test]
+fn one_fetch_has_all_records_of_a_scattered_range() {
+    let (disk, store) = cold_store(BUDGET);
+    let inboxes = store.keyspace("inboxes", Keyspace::ordered()).unwrap();
+    for number in 0..KEYS {
+        inboxes.set(format!("{:02}{:03}", number % 40, number / 40), value(number)).unwrap();
+    }
+    disk.evict_pages();
+    let read = || inboxes.prefix("17").expecting(100).collect::<aryavarth::Result<Vec<_>>>();
+    let (entries, fetches) = without_waiting((&disk, &store), read);
+    assert_eq!(entries.len(), 100);
+    assert!(fetches <= 3, "{fetches} fetches");
+}
+
+#[test]
+fn a_miss_in_a_segment_that_is_gone_is_ignored() {
+    let (_, store) = cold_store(BUDGET);
+    assert!(Waiting::Refused.during(|| store.get(key(0))).is_err());
+    let misses = Misses::take();
+    (0..KEYS).for_each(|number| _ = store.set(key(number), "new").unwrap());
+    store.compact().unwrap();
+    store.fetch(misses);
+    assert_eq!((store.get(key(0)).unwrap(), store.stats().cached_records), (Some("new".into()), 0));
+}

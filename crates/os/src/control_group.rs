@@ -1,0 +1,107 @@
+//! The memory limit of the process's control group, in versions 1 and 2. A container has one.
+
+use std::path::{Path, PathBuf};
+
+use crate::system::read;
+
+/// Version 1 reports a number near 2⁶³ if there is no limit.
+const UNLIMITED: u64 = 1 << 62;
+
+/// The memory of the group that has the lowest limit, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupMemory {
+    /// The page cache counts against it, too.
+    pub limit: u64,
+    /// What the processes of the group use besides the page cache.
+    pub used: u64,
+}
+
+/// `None` if no group limits the memory of this process.
+pub fn memory() -> Option<GroupMemory> {
+    memory_in(&read("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup"))
+}
+
+/// `groups` has a line `number:controllers:path` for each hierarchy below `mounts`.
+fn memory_in(groups: &str, mounts: &Path) -> Option<GroupMemory> {
+    let of_line = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        // A container often has its own group at the mount, but the path that it has outside.
+        let folders = |mount: PathBuf| {
+            let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
+            ancestors.map(move |ancestor| mount.join(ancestor))
+        };
+        let lowest = |found: &GroupMemory| found.limit;
+        match controllers {
+            "" => folders(mounts.to_owned()).filter_map(|it| version_2(&it)).min_by_key(lowest),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                folders(mounts.join("memory")).filter_map(|it| version_1(&it)).min_by_key(lowest)
+            }
+            _ => None,
+        }
+    };
+    groups.lines().filter_map(of_line).min_by_key(|found| found.limit)
+}
+
+fn version_1(folder: &Path) -> Option<GroupMemory> {
+    let limit = limit(folder, "memory.limit_in_bytes")?;
+    Some(GroupMemory { limit, used: sum(folder, &["total_rss", "total_shmem"]) })
+}
+
+/// Above `memory.high`, the group is slowed down until it has freed memory.
+fn version_2(folder: &Path) -> Option<GroupMemory> {
+    let limit = ["memory.max", "memory.high"].iter().filter_map(|it| limit(folder, it)).min()?;
+    Some(GroupMemory { limit, used: sum(folder, &["anon", "shmem"]) })
+}
+
+fn limit(folder: &Path, file: &str) -> Option<u64> {
+    let limit = read(folder.join(file).to_str()?)?.trim().parse().ok();
+    limit.filter(|limit| *limit < UNLIMITED)
+}
+
+/// The sum of some lines of the group's statistics.
+fn sum(folder: &Path, names: &[&str]) -> u64 {
+    let text = folder.join("memory.stat").to_str().and_then(read).unwrap_or_default();
+    let lines = text.lines().filter_map(|line| line.split_once(' '));
+    lines.filter(|(name, _)| names.contains(name)).filter_map(|it| it.1.parse::<u64>().ok()).sum()
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the files imitate those of the kernel")]
+mod tests {
+    use super::*;
+
+    fn found(groups: &str, files: &[(&str, &str)]) -> Option<(u64, u64)> {
+        let mounts = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = mounts.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        memory_in(groups, mounts.path()).map(|found| (found.limit, found.used))
+    }
+
+    #[test]
+    fn the_lowest_limit_of_all_ancestors_counts() {
+        let files = [
+            ("pod/server/memory.max", "max\n"),
+            ("pod/memory.max", "900\n"),
+            ("pod/memory.high", "800\n"),
+            ("pod/memory.stat", "anon 100\nfile 500\nshmem 20\nanon_thp 7\n"),
+        ];
+        assert_eq!(found("0::/pod/server\n", &files), Some((800, 120)));
+        assert_eq!(found("0::/other\n", &files), None);
+    }
+
+    #[test]
+    fn a_container_has_its_group_at_the_mount() {
+        assert_eq!(found("0::/docker/1f\n", &[("memory.max", "64\n")]), Some((64, 0)));
+        let files = [("memory/memory.limit_in_bytes", "64\n"), ("memory/memory.stat", "total_rss 9")];
+        assert_eq!(found("5:cpu:/\n4:memory:/docker/1f\n0::/\n", &files), Some((64, 9)));
+    }
+
+    #[test]
+    fn version_1_has_a_huge_number_for_no_limit() {
+        let files = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
+        assert_eq!(found("4:memory:/\n", &files), None);
+    }
+}

@@ -1,0 +1,66 @@
+//! The same models while no page is in memory. Each request then misses records, is taken back, and runs
+//! again: alone, in pipelines, in transactions and in scripts.
+
+use std::sync::Arc;
+
+use aryavarth::disk::sim::SimDisk;
+use aryavarth_server::start_on;
+use aryavarth_testkit::{Reply, TestServer, request};
+use fastrand::Rng;
+
+use crate::embedded::Embedded;
+use crate::step::Step;
+use crate::{Test, check};
+
+/// Runs the commands in its arguments. Each begins with the number of its words.
+const SCRIPT: &str = "local replies, at = {}, 1
+    while at <= #ARGV do
+        local last = at + tonumber(ARGV[at])
+        replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, last))
+        at = last + 1
+    end
+    return replies";
+
+fn run_script(test: &mut Test, steps: &[Step], context: &str) {
+    let mut words: Vec<Vec<u8>> = ["EVAL", SCRIPT, "0"].map(Vec::from).into();
+    for step in steps {
+        words.push(step.words().len().to_string().into());
+        words.extend(step.words());
+    }
+    match test.client.exchange(&request(&words), 1).pop() {
+        Some(Reply::Array(replies)) => check(steps, &replies, context),
+        other => panic!("{context}: {other:?}"),
+    }
+}
+
+fn run(durability: &str, memory_budget: &str, seed: u64) {
+    let (disk, mut random) = (SimDisk::new(), Rng::with_seed(seed));
+    let setup = TestServer::new().set("dir", "/store").set("segment-size", 256 << 10);
+    let setup = setup.set("durability", durability).set("memory-budget", memory_budget);
+    let mut test = Test::of(Embedded::start_by(setup, |config, sources| {
+        start_on(Arc::new(disk.clone()), config, sources)
+    }));
+    for round in 0..200 {
+        let context = format!("{durability}, {memory_budget}, seed {seed}, round {round}");
+        let steps = test.draw(&mut random);
+        let has_script = steps.iter().any(|step| step.words()[0] == b"EVAL");
+        disk.evict_pages();
+        match random.u8(..4) {
+            0 => test.run_transaction(&steps, &context),
+            1 if !has_script => run_script(&mut test, &steps, &context),
+            _ => test.run(&steps, &context),
+        }
+        if round % 50 == 49 {
+            test.server.server().data.store.compact().unwrap();
+            disk.evict_pages();
+            test.check_all(&context);
+        }
+    }
+    assert!(test.server.server().stats.counts().disk_waits > 100);
+}
+
+#[test]
+fn requests_that_miss_records_take_effect_once() {
+    run("os", "1", 20);
+    run("always", "16kb", 21);
+}
