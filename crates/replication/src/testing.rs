@@ -69,6 +69,16 @@ impl SimStore {
         self.disk.bytes_read()
     }
 
+    /// Leaves the store no memory, and evicts all its pages.
+    pub fn exceed_memory(&self) {
+        self.store.set_memory_budget(0);
+        self.disk.evict_pages();
+    }
+
+    pub fn cold_reads_of_this_thread(&self) -> u64 {
+        self.disk.cold_reads_of(std::thread::current().name().expect("a test has a name"))
+    }
+
     pub fn records(&self) -> Records {
         let entries = self.store.iter().map(|entry| entry.expect("it can be read"));
         entries.map(|entry| (entry.key, entry.value)).collect()

@@ -22,6 +22,7 @@ use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
 use crate::log::commit::Change;
+use crate::log::misses::Misses;
 use crate::ordered::{PREFETCHED, Way};
 use crate::reclaim::{Guard, pin};
 use crate::store::contents::Contents;
@@ -53,6 +54,11 @@ impl Gathered {
             for (key, change) in &*changes {
                 let keyspace = contents.keyspace(change.keyspace, guard)?;
                 wanted.push((keyspace, change.hash, &self.keys[key.clone()]));
+            }
+            if contents.segments.memory.is_exceeded() {
+                // The disk gets all requests at once.
+                wanted.iter().for_each(|(keyspace, _, key)| contents.request(keyspace, key, guard));
+                Misses::take().fetch(&contents.segments);
             }
             contents.prefetch(wanted.iter().copied(), guard);
             previous::find_together(contents, guard, &wanted, &mut found)?;

@@ -10,9 +10,7 @@ use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::log::misses::Waiting;
-#[cfg(feature = "server")]
-use crate::log::misses::{Misses, Need};
+use crate::log::misses::{Misses, Need, Waiting};
 use crate::log::segment::{Found, MappedRecords};
 use crate::log::{Appender, Segment, Segments, read_ahead};
 use crate::options::StoreAccess;
@@ -157,7 +155,6 @@ impl Contents {
     }
 
     /// Notes a miss for each record that may belong to `key` and is not in memory.
-    #[cfg(feature = "server")]
     pub fn request(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
         let request = |segment: &Segment, offset: u64| {
             let is_resident = segment.is_resident(guard, offset);

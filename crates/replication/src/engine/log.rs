@@ -88,6 +88,10 @@ impl EntryLog for EngineLog {
         self.store.store.hides_keys()
     }
 
+    fn exceeds_memory(&self) -> bool {
+        self.store.store.exceeds_memory()
+    }
+
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()> {
         self.log.reset(base, Some((base, config)))
     }

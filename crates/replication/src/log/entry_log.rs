@@ -85,6 +85,9 @@ pub trait EntryLog: Send + Sync + 'static {
     /// may fail to apply on this node only, until the node is replaced.
     fn hides_keys(&self) -> bool;
 
+    /// Whether the store is larger than its memory, so that applying an entry may wait for the disk.
+    fn exceeds_memory(&self) -> bool;
+
     /// After a snapshot was written: empties the log, with `base` as the last applied and purged
     /// entry.
     ///

@@ -4,8 +4,8 @@
 //! would overwrite them for good. A snapshot that was received in part may leave newer records
 //! behind, which is harmless, see [`store`](crate::store).
 //!
-//! Entries with many effects are applied on a thread for blocking work. Meanwhile the group appends
-//! entries, votes, and answers heartbeats.
+//! Entries with many effects, and all entries of a store that is larger than its memory, are applied
+//! on a thread for blocking work. Meanwhile the group appends entries, votes, and answers heartbeats.
 //!
 //! Of two records of a key, the later written one counts. So no record of a snapshot may be written
 //! after an entry that is newer than the snapshot's base. If such an entry arrives from a newer
@@ -273,9 +273,9 @@ async fn apply_now(
     }
 }
 
-/// Applies entries on this thread. `None` if that takes long, or has to wait for the index.
+/// Applies entries on this thread. `None` if that takes long, or may wait for the index or the disk.
 fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Result<()>> {
-    if work > APPLIED_INLINE {
+    if work > APPLIED_INLINE || log.exceeds_memory() {
         return None;
     }
     // Simulations on other threads share the lock, and must not change this one.
@@ -428,6 +428,23 @@ mod tests {
             // On a busy machine, this thread may have slept until the entry was applied.
         }
         panic!("appends wait for entries to be applied");
+    }
+
+    /// Otherwise a slow disk would delay the heartbeats of all groups, and cause elections.
+    #[tokio::test]
+    async fn the_thread_of_the_groups_does_not_wait_for_old_records() {
+        let store = SimStore::new(ShardId(1), Duration::ZERO);
+        let (gate, log) = (Gate::default(), store.log(ShardId(1)).unwrap());
+        let mut batch = WriteBatch::new();
+        (0..100).for_each(|number: u32| _ = batch.set(number.to_be_bytes(), [0; 500]));
+        for index in 0..2 {
+            let payload = Payload::Effects(&batch);
+            log.append(&[NewEntry { id: EntryId::new(1, index), payload }]).unwrap();
+        }
+        log.apply(EntryIndex(0)).unwrap();
+        store.exceed_memory();
+        gate.apply(&log, EntryIndex(1), batch.len()).await.unwrap();
+        assert_eq!((applied(&log), store.cold_reads_of_this_thread()), (Some(1), 0));
     }
 
     #[tokio::test]

@@ -284,6 +284,10 @@ impl EntryLog for WatchedLog {
         self.log.hides_keys()
     }
 
+    fn exceeds_memory(&self) -> bool {
+        self.log.exceeds_memory()
+    }
+
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()> {
         self.log.reset(base, config)?;
         self.watch.report(|raft_checker, node| raft_checker.reset(node, self.shard, base, config));
