@@ -106,6 +106,12 @@ pub struct Counts {
     pub disk_waits: u64,
 }
 
+/// The share of `requests` that did not wait for the disk. `None` without requests.
+pub fn hit_ratio(requests: u64, disk_waits: u64) -> Option<f64> {
+    // A wait is counted when it begins, and a request when it is answered.
+    (requests > 0).then(|| requests.saturating_sub(disk_waits) as f64 / requests as f64)
+}
+
 /// Success or failure, for statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -198,7 +204,9 @@ impl WorkerStats {
     }
 
     fn counters(&self) -> [&AtomicU64; 8] {
-        let WorkerStats { unknown, ran, lookups, received, sent, denied_logins, disk_waits, .. } = self;
+        let WorkerStats {
+            unknown, ran, lookups, received, sent, denied_logins, disk_waits, ..
+        } = self;
         [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins, disk_waits]
     }
 
@@ -285,6 +293,11 @@ impl Stats {
         let sum = Histogram::default();
         self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
         sum
+    }
+
+    /// Number of answered requests that read or write data.
+    pub fn data_requests(&self) -> u64 {
+        self.waits(Kind::Read).count() + self.waits(Kind::Write).count()
     }
 
     /// The sampled keys since the last call. Each worker may have the same key.

@@ -17,6 +17,11 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes for the pages of the program, and for sockets and other memory of the kernel.
 const MARGIN: u64 = 16 << 20;
 
+/// The budget for monitoring: 0 if there is none, as for `maxmemory`.
+pub(crate) fn shown(stats: &aryavarth::Stats) -> u64 {
+    if stats.memory_budget == u64::MAX { 0 } else { stats.memory_budget }
+}
+
 /// Starts the thread, which ends with the server. A worker must not do this: the cache may have to
 /// evict many records.
 pub(crate) fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {

@@ -42,6 +42,7 @@ use super::health::Health;
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::command::server::info;
+use crate::memory_budget;
 use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
 
@@ -68,7 +69,9 @@ impl Collector for Figures {
         of_commands(&mut page, &server.stats)?;
         waits::of_waits(&mut page, &server.stats)?;
         of_log(&mut page, &server.log)?;
-        of_store(&mut page, &server.data, &server.checkpoints)?;
+        let store = server.data.store.stats();
+        of_store(&mut page, &store, &server.data, &server.checkpoints)?;
+        of_cache(&mut page, &store, &server.stats)?;
         of_clients(&mut page, &server)?;
         redis_names::of_info(&mut page, &info::everything(&server))?;
         match &server.cluster {
@@ -327,8 +330,23 @@ fn of_log(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
     )
 }
 
-fn of_store(page: &mut Page<'_>, data: &Data, checkpoints: &Checkpoints) -> fmt::Result {
-    let stats = data.store.stats();
+fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt::Result {
+    let (bytes, budget) = (Some(&Unit::Bytes), memory_budget::shown(store));
+    page.gauge("aryavarth_memory_budget", "Memory for records; 0 for no limit", bytes, budget)?;
+    page.gauge("aryavarth_cache", "Memory of the record cache", bytes, store.cache_bytes)?;
+    page.gauge("aryavarth_cache_records", "Records in the cache", None, store.cached_records)?;
+    page.counter("aryavarth_disk_reads", "Records fetched from the disk", None, store.disk_reads)?;
+    let (requests, waits) = (stats.data_requests(), stats.counts().disk_waits);
+    page.counter("aryavarth_data_requests", "Requests that read or write data", None, requests)?;
+    page.counter("aryavarth_disk_waits", "Requests that waited for a disk read", None, waits)
+}
+
+fn of_store(
+    page: &mut Page<'_>,
+    stats: &aryavarth::Stats,
+    data: &Data,
+    checkpoints: &Checkpoints,
+) -> fmt::Result {
     let bytes = Some(&Unit::Bytes);
     let mut bytes_of = |name, help, value: u64| page.gauge(name, help, bytes, value);
     bytes_of("aryavarth_index", "Memory of the index", stats.index_bytes)?;

@@ -148,6 +148,17 @@ fn the_figures_can_be_read_and_are_right() {
 }
 
 #[test]
+fn the_metrics_show_the_memory_for_records() {
+    let service = Service::start(&[("memory-budget", "64mb")]);
+    let of = |name: &str| parse(&get(&service, "/metrics").1)[&(name.to_owned(), String::new())];
+    ask(&mut service.connect(), "SET a 1\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n");
+    assert_eq!(of("aryavarth_memory_budget_bytes"), f64::from(64_u32 << 20));
+    assert_eq!(of("aryavarth_cache_records"), 0.0);
+    assert_eq!(of("aryavarth_disk_reads_total"), 0.0);
+    assert_eq!(of("aryavarth_disk_waits_total"), 0.0);
+}
+
+#[test]
 fn the_metrics_of_redis_exporter_are_there() {
     let service = Service::start(&[]);
     let of = |name: &str, labels: &str| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_cluster::clock;
 use aryavarth_connections::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
-use aryavarth_connections::stats::{Kind, Stats};
+use aryavarth_connections::stats::{Kind, Stats, hit_ratio};
 use aryavarth_data::Data;
 use aryavarth_os::process;
 use aryavarth_write_path::metrics::BUCKETS;
@@ -28,7 +28,7 @@ const KEPT_KEYS: usize = 100;
 const SHOWN_KEYS: usize = 20;
 
 /// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
-const COLUMNS: [&str; 17] = [
+const COLUMNS: [&str; 21] = [
     "time",
     "commands",
     "reads",
@@ -46,9 +46,13 @@ const COLUMNS: [&str; 17] = [
     "live",
     "stale",
     "compaction_debt",
+    "cache",
+    "disk_reads",
+    "disk_waits",
+    "hit_percent",
 ];
 
-/// A wait is `None` if there was no request.
+/// A wait or a hit ratio is `None` if there was no request.
 type Point = [Option<f64>; COLUMNS.len()];
 
 #[derive(Default)]
@@ -115,6 +119,7 @@ struct Totals {
     /// By the monotonic clock.
     time: Duration,
     commands: u64,
+    disk_waits: u64,
     reads: [u64; BUCKETS],
     writes: [u64; BUCKETS],
     store: aryavarth::Stats,
@@ -122,10 +127,12 @@ struct Totals {
 
 impl Totals {
     fn of(data: &Data, stats: &Stats) -> Totals {
+        let counts = stats.counts();
         Totals {
             store: data.store.stats(),
             time: clock::monotonic(),
-            commands: stats.counts().commands,
+            commands: counts.commands,
+            disk_waits: counts.disk_waits,
             reads: stats.waits(Kind::Read).counts(),
             writes: stats.waits(Kind::Write).counts(),
         }
@@ -140,9 +147,13 @@ impl Totals {
         let seconds = self.since(last).as_secs_f64();
         let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
         let size = |bytes: u64| Some(bytes as f64);
-        let reads = std::array::from_fn(|at| self.reads[at].saturating_sub(last.reads[at]));
-        let writes = std::array::from_fn(|at| self.writes[at].saturating_sub(last.writes[at]));
+        let reads: [u64; BUCKETS] =
+            std::array::from_fn(|at| self.reads[at].saturating_sub(last.reads[at]));
+        let writes: [u64; BUCKETS] =
+            std::array::from_fn(|at| self.writes[at].saturating_sub(last.writes[at]));
         let wait = |counts, share| quantile(counts, share).map(|nanos| (nanos / 1e3).round());
+        let disk_waits = self.disk_waits.saturating_sub(last.disk_waits);
+        let requests: u64 = reads.iter().chain(&writes).sum();
         let store = &self.store;
         [
             Some(clock::wall().as_secs() as f64),
@@ -162,6 +173,10 @@ impl Totals {
             size(store.live_bytes),
             size(store.stale_bytes),
             size(store.compaction_debt),
+            size(store.cache_bytes),
+            rate(store.disk_reads.saturating_sub(last.store.disk_reads)),
+            rate(disk_waits),
+            hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
         ]
     }
 }

@@ -11,6 +11,7 @@ const scaled = (step, units) => known((number) => {
 });
 
 export const count = known((number) => number.toLocaleString("en"));
+export const percent = known((number) => `${count(number)} %`);
 export const size = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
 export const rate = scaled(1000, ["/s", "k/s", "M/s"]);
 export const flow = scaled(1024, [" B/s", " KiB/s", " MiB/s", " GiB/s"]);

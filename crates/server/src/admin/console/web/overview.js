@@ -11,8 +11,11 @@ const CHARTS = [
   { title: "Read latency", unit: format.micros, lines: [["read_p99", "p99"], ["read_p50", "median"]] },
   { title: "Write latency", unit: format.micros, lines: [["write_p99", "p99"], ["write_p50", "median"]] },
   { title: "Memory", unit: format.size, lines: [["resident", "resident"], ["index", "index"], ["client_buffers", "clients"]] },
+  { title: "Record cache", unit: format.size, lines: [["cache", "size"]] },
   { title: "Disk", unit: format.size, lines: [["log", "log"], ["live", "live data"]] },
   { title: "Compaction", unit: format.size, lines: [["stale", "stale data"], ["compaction_debt", "backlog"]] },
+  { title: "Hit ratio", unit: format.percent, lines: [["hit_percent", "requests served from memory"]] },
+  { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "records"], ["disk_waits", "waiting requests"]] },
   { title: "Disk writes", unit: format.flow, lines: [["disk_writes", "all"], ["client_writes", "data of clients"]] },
 ];
 
@@ -41,6 +44,7 @@ function summary(status, history, node) {
       ["Write p99", format.micros(newest("write_p99")), `reads ${format.micros(newest("read_p99"))}`],
       ["Keys", format.count(status.cluster ? node?.keys : store.keys), `${format.size(store.live_bytes)} of data`],
       ["Memory", format.size(status.process.resident_bytes), `index ${format.size(store.index_bytes)}`],
+      ["Hit ratio", format.percent(newest("hit_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
       ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],
       ["Clients", format.count(clients.connected), `of ${format.count(clients.most)}`],
     ]),

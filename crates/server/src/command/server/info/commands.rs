@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth_connections::clients::Kind;
-use aryavarth_connections::stats::{CommandTotals, Stats};
+use aryavarth_connections::stats::{CommandTotals, Stats, hit_ratio};
 use aryavarth_settings::Switch;
 
 use super::Page;
@@ -57,6 +57,12 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("client_output_buffer_limit_disconnections", load(&server.clients.over_output_limit));
     page.line("acl_access_denied_auth", counts.denied_logins);
     page.line("aryavarth_unknown_commands", stats.unknown());
+    let requests = stats.data_requests();
+    let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);
+    page.line("aryavarth_data_requests", requests);
+    page.line("aryavarth_disk_waits", counts.disk_waits);
+    page.line("aryavarth_disk_reads", store.disk_reads);
+    page.line("aryavarth_memory_hit_ratio", format_args!("{ratio:.4}"));
 }
 
 /// The commands that clients have sent, with their totals.

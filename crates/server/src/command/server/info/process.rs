@@ -5,6 +5,7 @@ use aryavarth_os::{process, system};
 use aryavarth_write_path::metrics;
 
 use super::{Page, human};
+use crate::memory_budget;
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
 
@@ -131,6 +132,9 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("aryavarth_mapped_log_human", human(mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);
     page.line("aryavarth_index_human", human(store.index_bytes));
+    page.line("aryavarth_memory_budget_bytes", memory_budget::shown(&store));
+    page.line("aryavarth_cache_bytes", store.cache_bytes);
+    page.line("aryavarth_cache_records", store.cached_records);
 }
 
 fn percent(part: u64, whole: u64) -> String {
