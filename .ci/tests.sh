@@ -171,6 +171,8 @@ simulation() {
     # The tests and the long tests have run seeds 0 to 4. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
     "$PROGRAMS/aryavarth-sim" --seeds 5..64
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
+    "$PROGRAMS/aryavarth-sim" --seeds 2000001..2000009 # logs that exceed the memory
+    "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000004 # both
     # Raft alone. 10,000 is BOUND in crates/raft/src/seeds/mod.rs.
     SEEDS=10000 must_test run_built raft aryavarth_raft no_seed_breaks_a_guarantee
 }

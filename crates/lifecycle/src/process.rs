@@ -24,6 +24,8 @@ pub struct Server {
     pub dir: PathBuf,
     /// Arguments after the file of settings.
     pub arguments: Vec<String>,
+    /// Whether a start drops its files from the page cache, so that requests need the disk.
+    pub starts_cold: bool,
     program: PathBuf,
     log: Log,
     process: Option<Process>,
@@ -40,6 +42,7 @@ impl Server {
             port,
             dir: dir.to_owned(),
             arguments: Vec::new(),
+            starts_cold: false,
             program,
             log: Log(dir.with_extension("log")),
             process: None,
@@ -47,6 +50,7 @@ impl Server {
     }
 
     pub fn spawn(&mut self) -> Result {
+        self.drop_pages_if_cold();
         let mut command = Command::new(&self.program);
         // Under this name, our server takes the arguments of Redis.
         command.arg0("redis-server");
@@ -64,7 +68,16 @@ impl Server {
         .map_err(|failure| match self.log().contains("already in use") {
             true => Failure::Disturbed("another process has taken a port".into()),
             false => failure,
-        })
+        })?;
+        // Recovery has read the end of the log again.
+        self.drop_pages_if_cold();
+        Ok(())
+    }
+
+    fn drop_pages_if_cold(&self) {
+        if self.starts_cold {
+            drop_pages(&self.dir);
+        }
     }
 
     pub fn start(&mut self) -> Result {
@@ -92,6 +105,23 @@ impl Server {
 
     pub fn log(&self) -> String {
         self.log.text()
+    }
+}
+
+/// Drops all files below `dir` from the page cache. Skips those that a server removes meanwhile.
+fn drop_pages(dir: &Path) {
+    let Ok(entries) = fs::read_dir(dir) else { return };
+    for path in entries.flatten().map(|entry| entry.path()) {
+        if path.is_dir() {
+            drop_pages(&path);
+        } else if path.is_file()
+            && let Ok(file) = fs::File::open(&path)
+        {
+            // The kernel keeps pages that are not written yet.
+            let _ = file.sync_data();
+            #[cfg(target_os = "linux")]
+            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        }
     }
 }
 

@@ -94,7 +94,9 @@ impl Site {
                 lines.push(format!("cluster-secret-file {}", secret.display()));
                 lines.push(format!("peer-address {peer}\njoin {}", peers.join(",")));
             }
-            nodes.push(Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?);
+            let mut node = Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?;
+            node.starts_cold = configuration.has("memory-budget=tiny");
+            nodes.push(node);
         }
         let command_line = programs.join("aryavarth");
         Ok(Site {

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 #[derive(Debug, Parser)]
 #[command(name = "aryavarth-sim")]
 struct Arguments {
-    /// The seeds to run, as FIRST..END. From 1000000 on, the nodes are a replicated server.
+    /// The seeds to run, as FIRST..END. From 1000000 on, the nodes are a replicated server. From
+    /// 2000000 and 3000000 on, both kinds have too little memory for their logs.
     #[arg(long, value_parser = range, default_value = "0..100", conflicts_with = "seed")]
     seeds: Range<u64>,
     /// One seed.

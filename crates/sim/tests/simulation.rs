@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::Command;
 
 use aryavarth::planted::Planted;
-use aryavarth_sim::simulation::{Events, FIRST_REPLICATED_SEED, Outcome, run};
+use aryavarth_sim::simulation::{Events, FIRST_COLD_SEED, FIRST_REPLICATED_SEED, Outcome, run};
 
 /// `.ci/run` runs each seed before this one without a bug.
 const CLEAN_SEEDS: u64 = 64;
@@ -51,6 +51,13 @@ fn a_replicated_server_is_linearizable_under_further_seeds() {
     for seed in FIRST_REPLICATED_SEED + 1..FIRST_REPLICATED_SEED + 5 {
         assert!(clean(seed).calls.1 > 10, "seed {seed}");
     }
+}
+
+#[test]
+fn nodes_with_little_memory_are_linearizable() {
+    let first = clean(FIRST_COLD_SEED);
+    assert_eq!(first.trace, clean(FIRST_COLD_SEED).trace);
+    assert!(first.calls.1 > 10);
 }
 
 /// Seeds within which a bug must be found.

@@ -1,10 +1,10 @@
 //! Work that nodes do in the background: compaction and checkpoints when their logs have grown, and the
 //! eviction of keys when they have too much data. In some runs it happens all the time, so that segments
-//! and keys disappear early.
+//! and keys disappear early. Where memory is short, the operating system also evicts its page cache.
 
 use aryavarth::disk::sim::Random;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, FIRST_COLD_SEED};
 
 /// One of so many seeds has such a world.
 const WORLDS: u64 = 4;
@@ -17,18 +17,23 @@ const LIMIT: u64 = 20;
 const NO_LIMIT: u64 = 200;
 /// Maximum number of bytes by which such a limit is lower.
 const EXCESS: u64 = 400;
+/// How likely a machine with little memory loses its page cache within a tick, in thousandths.
+const PAGE_EVICTION: u64 = 300;
 
 #[derive(Debug)]
 pub struct BackgroundWork {
     /// Its own, so that the other worlds are what they are without.
     random: Option<Random>,
+    /// Decides when page caches are evicted. `None` if the logs fit into memory.
+    page_evictions: Option<Random>,
 }
 
 impl BackgroundWork {
     /// Those of the world of a seed.
     pub fn new(seed: u64) -> BackgroundWork {
         let random = seed.is_multiple_of(WORLDS).then(|| Random::new(!seed));
-        BackgroundWork { random }
+        let page_evictions = (seed >= FIRST_COLD_SEED).then(|| Random::new(seed.rotate_left(32)));
+        BackgroundWork { random, page_evictions }
     }
 
     /// Whether keys are evicted.
@@ -38,6 +43,11 @@ impl BackgroundWork {
 
     /// Does the work of one tick on random machines.
     pub fn tick(&mut self, cluster: &Cluster) {
+        if let Some(random) = &mut self.page_evictions {
+            for machine in cluster.machines.values().filter(|_| random.chance(PAGE_EVICTION)) {
+                machine.disk().evict_pages();
+            }
+        }
         let Some(random) = &mut self.random else { return };
         for machine in cluster.machines.values() {
             let Some(process) = machine.process() else { continue };

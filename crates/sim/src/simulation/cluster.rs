@@ -23,6 +23,11 @@ pub const LONG: Duration = Duration::from_secs(60);
 
 /// From this seed on, the nodes are a replicated server.
 pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
+/// From this seed on, the logs exceed the memory of the nodes. The ranges below it repeat: first
+/// clusters, then replicated servers.
+pub const FIRST_COLD_SEED: u64 = 2_000_000;
+/// The memory for records under such seeds, in bytes.
+const TINY_BUDGET: u64 = 8 << 10;
 
 pub struct Cluster {
     /// The generator of the run. The order of its draws defines what a seed does.
@@ -49,7 +54,7 @@ impl Cluster {
     pub fn new(seed: u64, events: Events) -> Cluster {
         let mut random = Random::new(seed ^ 0x005E_ED0F_A11C_E000);
         let network_random = random.fork();
-        let is_replicated = seed >= FIRST_REPLICATED_SEED;
+        let is_replicated = seed % FIRST_COLD_SEED >= FIRST_REPLICATED_SEED;
         let counts: &[u16] = match seed % 12 {
             _ if is_replicated => &[1],
             // Several shards are split at once, while others move.
@@ -63,7 +68,8 @@ impl Cluster {
             _ => Sharding::Fixed(shards),
         };
         let replicated = if is_replicated { Switch::Yes } else { Switch::No };
-        let settings = Settings { replicated, ..Settings::any(&mut random) };
+        let memory_budget = (seed >= FIRST_COLD_SEED).then_some(TINY_BUDGET);
+        let settings = Settings { replicated, memory_budget, ..Settings::any(&mut random) };
         let environment = Environment::new(events, network_random, sharding, settings);
         let (machines, factor) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
         Cluster {

@@ -121,6 +121,8 @@ pub struct Settings {
     pub zones: u64,
     /// In bytes; `None` for tiny segments.
     pub segment_size: Option<u64>,
+    /// Memory for records, in bytes; `None` for no limit.
+    pub memory_budget: Option<u64>,
 }
 
 impl Settings {
@@ -140,6 +142,7 @@ impl Settings {
             on_damage,
             lost_after: *random.pick(&[0, 0, 0, 2_500, 4_000]),
             segment_size: None,
+            memory_budget: None,
             zones: 0,
         }
     }
@@ -154,6 +157,7 @@ impl Settings {
             on_damage: OnCorruption::Stop,
             lost_after: 0,
             segment_size: None,
+            memory_budget: None,
             zones: 0,
         }
     }
@@ -239,7 +243,9 @@ pub fn address(machine: MachineId) -> SocketAddr {
 
 fn options(disk: &SimDisk, settings: Settings) -> Options {
     let sized = settings.segment_size.map(|bytes| Options::tiny().segment_size(bytes));
-    sized.unwrap_or_else(Options::tiny).durability(Durability::Os).disk(Arc::new(disk.clone()))
+    let budget = settings.memory_budget.unwrap_or(u64::MAX);
+    let options = sized.unwrap_or_else(Options::tiny).memory_budget(budget);
+    options.durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
 impl Machine {

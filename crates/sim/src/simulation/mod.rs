@@ -64,7 +64,7 @@ use std::sync::Once;
 use aryavarth::planted::{Planted, plant};
 use tokio::runtime::{Builder, Runtime};
 
-pub use cluster::FIRST_REPLICATED_SEED;
+pub use cluster::{FIRST_COLD_SEED, FIRST_REPLICATED_SEED};
 pub use machine::MachineId;
 pub use network_faults::{LinkFault, LinkFaults};
 pub use scale::Phase;
