@@ -286,7 +286,8 @@ int main(int argc, char **argv) {
     for (int i = 0; i < count; i++) {
       if (fds[i].revents) answered += receive(&clients[i], capacity);
     }
-    if (now() - tally.since >= interval && now() < end) report();
+    // The last report must not cover only a moment.
+    if (now() - tally.since >= interval && now() + interval / 2 < end && answered < total) report();
   }
   if (work->is_finite) tally.errors += total - answered;
   report();

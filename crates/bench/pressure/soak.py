@@ -1,0 +1,273 @@
+#!/usr/bin/env python3
+"""Long runs under a memory limit. Fails if a server is killed or a key is missing. See README.md."""
+
+import argparse
+import contextlib
+import csv
+import shlex
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import plot
+from container import Container, Failed, Process, free_port, wait_for
+from generator import Generator
+
+CHARTS = [["requests_per_second"], ["p99_ms"], ["memory_mb", "heap_mb"], ["disk_mb"]]
+COLUMNS = ["seconds", "work", *(column for chart in CHARTS for column in chart), "errors", "missing", "oom_kills"]
+# For one step: a fill, a start, a backup, or catching up.
+TIMEOUT = 4 * 3600
+
+
+class Run:
+    """The servers of a run, and its samples. A sample has the highest memory and disk size of all servers."""
+
+    def __init__(self, options, scratch, nodes, output):
+        self.options, self.scratch, self.nodes, self.output = options, scratch, nodes, output
+        self.generator = Generator(scratch, options.value_bytes)
+        self.start, self.samples, self.events = time.monotonic(), [], []
+        self.table = csv.DictWriter(output, COLUMNS)
+        self.table.writeheader()
+        # The arguments of each node that must be alive.
+        self.running = {}
+
+    def seconds(self):
+        return round(time.monotonic() - self.start, 1)
+
+    def note(self, event, detail=""):
+        self.events.append((self.seconds(), event))
+        print(f"{self.seconds():8.1f} s  {event}{detail and ': '}{detail}", flush=True)
+
+    def spawn(self, node, arguments=()):
+        place = ["--dir", node.directory, "--addr", f"127.0.0.1:{node.port}", "--admin-address", ""]
+        node.spawn([self.options.programs / "aryavarth-server", *place, *arguments, *self.options.server_options])
+        self.running[node] = arguments
+
+    def stop(self, node, how):
+        """Returns the arguments for the next start."""
+        self.check_alive()
+        arguments = self.running.pop(node)
+        node.process.stop(how, TIMEOUT)
+        if how == signal.SIGTERM and node.process.returncode:
+            raise Failed(f"the graceful shutdown failed: {node.process.report()}")
+        return arguments
+
+    def command_line(self, node, *arguments):
+        log = self.scratch / "command.log"
+        log.write_text("")
+        return Process([self.options.programs / "aryavarth", "--addr", f"127.0.0.1:{node.port}", *arguments], log)
+
+    def check_alive(self):
+        for node in self.nodes:
+            if node.oom_kills():
+                raise Failed(f"{node.directory.name} was killed for memory: {node.process.report()}")
+            # Another thread may stop a node meanwhile. It removes it from `running` first.
+            process = node.process
+            if process.poll() is not None and node in self.running and process is node.process:
+                raise Failed(f"{node.directory.name} has ended: {process.report()}")
+
+    def sample(self, work, report=None):
+        """Without a report, no requests were sent."""
+        sample = dict.fromkeys(COLUMNS, 0) | {"seconds": self.seconds(), "work": work}
+        for figure in (Container.memory_mb, Container.heap_mb, Container.disk_mb, Container.oom_kills):
+            sample[figure.__name__] = max(map(figure, self.nodes))
+        if report:
+            sample |= {"requests_per_second": report.rate, "p99_ms": report.p99_ms}
+            sample |= {"errors": report.errors, "missing": report.missing}
+        self.samples.append(sample)
+        self.table.writerow(sample)
+        self.output.flush()
+
+    def load(self, node, work, seconds=None, extra=()):
+        """Without `seconds`, the work is one request for each key, in pipelines."""
+        shape = (50, 1, seconds) if seconds else (8, 32, TIMEOUT)
+        options = ["-i", self.options.interval, "-r", self.options.rate if seconds else 0, *extra]
+        start, requests = time.monotonic(), 0
+        self.note(work)
+        for report in self.generator.reports(node.port, work, self.options.keys, *shape, options):
+            self.sample(work, report)
+            self.check_alive()
+            requests += report.requests
+            if report.missing or (report.errors and work != "soak"):
+                raise Failed(f"{work}: {report.missing:.0f} keys are missing, {report.errors:.0f} requests failed")
+        print(f"{'':12}{work}: {requests / (time.monotonic() - start):,.0f} requests/s", flush=True)
+
+    def finish(self):
+        if not self.samples:
+            return
+        self.options.out.with_suffix(".svg").write_text(plot.draw(self.samples, CHARTS, self.events))
+        for column in ("p99_ms", "memory_mb", "heap_mb", "disk_mb", "oom_kills"):
+            print(f"highest {column}: {max(sample[column] for sample in self.samples):,}")
+        print(f"error replies: {sum(sample['errors'] for sample in self.samples):,.0f}")
+
+
+def many_keys(run):
+    """One server: a fill, reads, and a restart after each kind of stop."""
+    [node], options = run.nodes, run.options
+    run.spawn(node, ["--durability", "interval:1s"])
+    node.await_data()
+    run.load(node, "fill-strings")
+    for work in ("get-uniform", "get-zipf"):
+        run.load(node, work, options.seconds)
+    for how in (signal.SIGTERM, signal.SIGKILL):
+        # So that the log has records after its last checkpoint.
+        run.load(node, "set-uniform", options.seconds)
+        start = time.monotonic()
+        arguments = run.stop(node, how)
+        stopped = time.monotonic()
+        run.sample("restart")
+        run.spawn(node, arguments)
+        node.await_data(TIMEOUT)
+        run.note(f"start after {how.name}", f"{time.monotonic() - stopped:.1f} s; the stop took {stopped - start:.1f} s")
+        run.sample("restart")
+        if (found := node.ask("DBSIZE")) != options.keys:
+            raise Failed(f"{found} of {options.keys} keys are left after {how.name}")
+        run.load(node, "get-uniform", options.seconds)
+    if options.read_all:
+        run.load(node, "get-all")
+
+
+def leader_of(run):
+    def find():
+        run.check_alive()
+        for node in list(run.running):
+            with contextlib.suppress(OSError):
+                if node.ask("ROLE")[0] == "master":
+                    return node
+        return None
+
+    return wait_for("a leader", find)
+
+
+def found_replicated_server(run):
+    secret = run.scratch / "secret"
+    secret.write_text("the secret of all nodes")
+    peers = [f"127.0.0.1:{free_port()}" for _ in run.nodes]
+    shared = ["--replicated", "--cluster-secret-file", secret, "--join", ",".join(peers)]
+    for node, peer in zip(run.nodes, peers):
+        run.spawn(node, [*shared, "--peer-addr", peer])
+    processes = [node.process for node in run.nodes]
+    wait_for("a new cluster", lambda: run.command_line(run.nodes[0], "cluster", "init").wait() == 0, *processes)
+    for node in run.nodes:
+        await_catching_up(run, node)
+    # Otherwise the cluster chooses a leader a little later, which closes all connections.
+    wait_for("a fixed leader", lambda: run.command_line(run.nodes[0], "cluster", "transfer", 1).wait() == 0, *processes)
+
+    def is_stable():
+        status = run.command_line(run.nodes[0], "--json", "cluster", "status")
+        return status.wait() == 0 and '"moves":0' in status.log.read_text()
+
+    wait_for("a stable cluster", is_stable, *processes)
+
+
+def await_catching_up(run, node):
+    """Waits until the copy of a node has a key that is written now."""
+    mark = str(time.monotonic_ns())
+    wait_for("a write", lambda: leader_of(run).ask(f"SET mark {mark}"))
+    wait_for("a node catches up", lambda: node.ask("READONLY", "GET mark") == mark, node.process, timeout=TIMEOUT)
+
+
+def operate(run, start):
+    """Makes a backup after a fifth of the time, and stops a follower for the third fifth. Returns that node."""
+
+    def await_fifth(number):
+        while time.monotonic() < start + run.options.seconds * number / 5:
+            if not run.running:
+                raise Failed("the run has ended")
+            time.sleep(0.1)
+        return time.monotonic()
+
+    began = await_fifth(1)
+    run.note("backup")
+    backup = run.command_line(leader_of(run), "backup", run.scratch / "backup")
+    if backup.wait():
+        raise Failed(f"the backup failed: {backup.report()}")
+    run.note("backup done", f"{time.monotonic() - began:.1f} s")
+    shutil.rmtree(run.scratch / "backup")
+    await_fifth(2)
+    leader = leader_of(run)
+    follower = next(node for node in run.nodes if node is not leader)
+    run.note("follower stops")
+    arguments = run.stop(follower, signal.SIGTERM)
+    time.sleep(run.options.seconds / 5)
+    began = time.monotonic()
+    run.note("follower starts")
+    run.spawn(follower, arguments)
+    await_catching_up(run, follower)
+    run.note("follower caught up", f"{time.monotonic() - began:.1f} s")
+    return follower
+
+
+def endurance(run):
+    """A replicated server under a mixed load, with a backup and a follower that falls behind."""
+    found_replicated_server(run)
+    run.load(leader_of(run), "fill-strings")
+    start, seconds = time.monotonic(), run.options.seconds
+    operator = ThreadPoolExecutor().submit(operate, run, start)
+    # The load continues until the follower has caught up.
+    while (left := start + seconds - time.monotonic()) > 0 or not operator.done():
+        if operator.done():
+            operator.result()
+        try:
+            run.load(leader_of(run), "soak", min(max(left, run.options.interval), seconds / 5))
+        except Failed as error:
+            # A change of the leader closes all connections.
+            if any(sample["missing"] for sample in run.samples):
+                raise
+            run.check_alive()
+            run.note("connections lost", str(error))
+            time.sleep(1)
+    follower = operator.result()
+    run.load(leader_of(run), "get-all")
+    run.load(follower, "get-all", extra=["-f"])
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(description=__doc__)
+    scenarios = parser.add_subparsers(required=True)
+    for name, scenario, nodes, keys, value_bytes, limit, seconds, of_what in [
+        ("keys", many_keys, 1, 100_000_000, 32, 2048, 30, "each load after the fill"),
+        ("endurance", endurance, 3, 3_000_000, 0, 256, 3600, "the mixed load"),
+    ]:
+        own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+        own.set_defaults(scenario=scenario, nodes=nodes)
+        add = own.add_argument
+        add("programs", type=Path, help="the folder with aryavarth and aryavarth-server")
+        add("--keys", type=int, default=keys, help="number of keys")
+        add("--value-bytes", type=int, default=value_bytes, help="length of values; 0 for about 500 bytes")
+        add("--limit", type=int, default=limit, metavar="MB", help="memory of each server")
+        add("--seconds", type=float, default=seconds, help=f"duration of {of_what}")
+        add("--rate", type=int, default=0, help="cap of requests a second, except in fills and checks; 0 for none")
+        add("--interval", type=float, default=5, metavar="S", help="time between samples")
+        add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
+        add("--dir", help="where the data goes, instead of the temporary directory")
+        add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
+        if scenario is many_keys:
+            add("--read-all", action="store_true", help="reads each key in the end, besides counting them")
+    return parser.parse_args()
+
+
+def main():
+    options = parse_options()
+    with contextlib.ExitStack() as stack:
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.dir)))
+        nodes = [stack.enter_context(Container(scratch / f"node-{it}", options.limit)) for it in range(options.nodes)]
+        run = Run(options, scratch, nodes, stack.enter_context(options.out.with_suffix(".csv").open("w", newline="")))
+        try:
+            options.scenario(run)
+            run.check_alive()
+        except (Failed, OSError) as error:
+            run.sample("failed")
+            sys.exit(f"FAILED: {error}" + "".join(f"\n{node.process.report()}" for node in nodes if node.process))
+        finally:
+            run.running.clear()
+            run.finish()
+    print("ok: no server was killed, and no key is missing")
+
+
+if __name__ == "__main__":
+    main()
