@@ -11,7 +11,8 @@
 //! Many records are copied and written in one step. Then the index is updated for all of them, and
 //! writers wait only for that. After a crash before the new manifest, both copies exist, with equal
 //! content and sequence. After it, only the new one exists, and it is synced. Records of
-//! ordered keyspaces are copied last, in the order of their keys (see `deferred`).
+//! ordered keyspaces are copied last, in the order of their keys (see `deferred`). `gather` also
+//! brings them together across segments.
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
@@ -31,23 +32,24 @@
 mod choose;
 mod deferred;
 mod fate;
+mod gather;
 mod parts;
 mod rewrite;
-mod scattered;
 mod space;
 mod survivors;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use self::choose::{IDLE_TRIGGER, Survey};
+pub use self::gather::Gathering;
 pub use self::survivors::Survivors;
 use crate::checkpoint::Checkpointer;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_full};
 use crate::log::end::LogEnd;
 use crate::log::reserve::Fullness;
 use crate::log::{Segment, Segments};
-use crate::options::Options;
+use crate::options::{Maintenance, Options};
 use crate::replicated::tables::Replicas;
 use crate::store::contents::Contents;
 use crate::store::maintenance_lock::MaintenanceLock;
@@ -59,6 +61,8 @@ use crate::throttle::Throttle;
 const WORTHWHILE: u64 = 1 << 20;
 /// Stale bytes that `Maintenance::OnClose` ignores.
 const NEGLIGIBLE: u64 = 4 << 20;
+/// How much gathering yields to other threads. Less than compaction, as readers wait for its result.
+const GATHER_YIELDING: f64 = 0.25;
 
 /// How much compaction should free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +73,8 @@ pub enum Effort {
     Idle,
     /// Everything that is stale.
     Full,
+    /// Nothing: the background work copies records in order to gather them.
+    Gather,
     /// What is worth the work on a nearly full disk.
     ForWrites,
     /// Anything at all, because there is no space for removes.
@@ -110,6 +116,8 @@ pub struct Compactor {
     pub signals: Arc<Signals>,
     /// Whether compaction also frees little space on a busy store.
     pub saves_space: AtomicBool,
+    /// Bytes copied in order to gather records, since the store was opened.
+    pub gathered: AtomicU64,
 }
 
 impl Compactor {
@@ -202,7 +210,7 @@ impl Compactor {
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.free_removed_files();
-        let third = self.sort_scattered(progress)?;
+        let third = Gathering::run_full(self, progress)?;
         // If there is too little space, the reserve is restored later.
         let _ = self.segments.restore_reserve(0);
         Ok(Compacted {
@@ -215,6 +223,7 @@ impl Compactor {
     /// there is.
     fn compact_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         let mut survivors = self.maintenance.lock();
+        self.count_originals_as_stale();
         let newest = self.segments.all().last().map(|segment| segment.id);
         let (mut done, mut state) = (Compacted::default(), Progress::default());
         let (mut too_large, mut full) = (Vec::new(), None);
@@ -240,6 +249,24 @@ impl Compactor {
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
     }
 
+    /// Lets compaction free the records that have copies. The caller holds the maintenance lock.
+    fn count_originals_as_stale(&self) {
+        self.segments.all().iter().for_each(|segment| segment.count_originals_as_stale());
+    }
+
+    /// A checkpoint cannot wait until the end of long work, because the log keeps growing, and with
+    /// it the time of the next opening. If the disk is full, this work may free the space for it.
+    fn checkpoint_if_due(&self, survivors: &mut Survivors, effort: Effort) -> Result<()> {
+        if self.options.maintenance != Maintenance::Background || !self.checkpointer.is_due() {
+            return Ok(());
+        }
+        unless_full(match effort {
+            // Gathering makes many checkpoints due. Slow ones would take most of its time.
+            Effort::Gather => self.checkpointer.write_throttled(survivors, self.throttle(effort)),
+            _ => self.checkpointer.write_during_maintenance(survivors),
+        })
+    }
+
     /// The throttle for compaction. With little to do, it yields to all other threads. The more
     /// stale data there is, the less it yields.
     fn throttle(&self, effort: Effort) -> Throttle<'_> {
@@ -251,6 +278,7 @@ impl Compactor {
         let budget = if is_urgent { u64::MAX } else { self.options.compaction_budget };
         let yielding = match effort {
             Effort::Busy => 1.0 - urgency(stale, total, self.options.compaction_trigger),
+            Effort::Gather => GATHER_YIELDING,
             _ => 0.0,
         };
         Throttle::new(&self.segments, &self.signals, self.options.maintenance, budget)

@@ -51,7 +51,7 @@ impl Covered<'_> {
                 covered: segment.applied(),
                 replay: if whole { Replay::Whole } else { Replay::Rest },
                 synced: segment.synced(),
-                usage: segment.usage(),
+                usage: segment.usage_with_originals(),
             };
             match (segment.role, gap) {
                 // Its records are counted again during the replay.

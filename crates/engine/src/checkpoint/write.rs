@@ -42,7 +42,8 @@ impl Checkpointer {
         self.write_throttled(survivors, self.throttle(budget.max(1)).yielding(1.0))
     }
 
-    fn write_throttled(&self, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
+    /// As [`write_during_maintenance`](Checkpointer::write_during_maintenance), at the caller's pace.
+    pub fn write_throttled(&self, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
         self.contents.segments.fence.check()?;
         let appended = self.log_end.written();
         let outcome = self.write_whole(survivors, throttle);

@@ -9,17 +9,22 @@
 //! Only keys and offsets are kept, in a limited amount of memory. If it is full, these records are
 //! copied, and the next ones form another sorted run.
 //!
+//! If the log exceeds the memory budget, a second read might wait for the disk. Then an item of an
+//! ordered keyspace also has the whole record. It has no section, as `gather` merges runs by key.
+//!
 //! ```text
 //!  memory   │ item │ item │ … ─▶      ◀─ … │ start │ start │     only the starts are sorted
-//!  item     │ offset u32 │ origin u8 │ key length u16 │ section u16 │ keyspace u16 │ key │
+//!  item     │ offset u32 │ origin u8 │ key length u16 │ section u16 │ keyspace u16 │ key │ record │
 //! ```
 
 use memmap2::MmapMut;
 
+use super::Compactor;
 use super::fate::Origin;
+use crate::ids::SegmentId;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::reclaim::pin;
-use crate::record::{Kind, Record, u32_at};
+use crate::record::{Header, Kind, Record, Salt, encode, u32_at};
 use crate::store::contents::Contents;
 
 /// A record with more bytes of key and value shares few pages with its neighbours, so it is copied
@@ -36,6 +41,13 @@ const KEYSPACE: usize = 9;
 const KEY: usize = 11;
 /// Bytes of the start of an item.
 const START: usize = 4;
+/// An upper limit of the bytes of an item and its start.
+const LONGEST_ITEM: usize = 3 * LONGEST;
+/// Stands for the section in items that have the whole record.
+const WITH_RECORD: u16 = u16::MAX;
+/// Bits of the origin field.
+const IS_OF_ENTRY: u8 = 1;
+const HAS_RECORD: u8 = 2;
 
 /// Records of one segment that are not copied yet.
 pub(super) struct Deferred {
@@ -45,12 +57,16 @@ pub(super) struct Deferred {
     limit: usize,
     items_end: usize,
     count: usize,
+    keeps_records: bool,
+    /// The record that is being added, if it is kept.
+    encoded: Vec<u8>,
 }
 
 impl Deferred {
-    pub(super) fn new(segment_size: u64) -> Deferred {
-        let limit = (segment_size / PART_OF_SEGMENT) as usize;
-        Deferred { memory: None, limit, items_end: 0, count: 0 }
+    pub(super) fn new(compactor: &Compactor) -> Deferred {
+        let limit = (compactor.options.segment_size / PART_OF_SEGMENT) as usize;
+        let keeps_records = compactor.segments.memory.is_exceeded();
+        Deferred { memory: None, limit, items_end: 0, count: 0, keeps_records, encoded: Vec::new() }
     }
 
     /// Adds a live record, while the memory is not full. Returns `false` if the record gains nothing
@@ -65,27 +81,35 @@ impl Deferred {
         if record.kind != Kind::Set || record.key.len() + record.value.len() > LONGEST {
             return false;
         }
-        let section = contents.segments.section_of.get().map(|of| of(record.key));
+        self.encoded.clear();
+        let mut section = contents.segments.section_of.get().map(|of| of(record.key));
         let key = match contents.keyspaces.get(record.keyspace, &pin()).map(|it| it.kind) {
+            Some(KeyspaceKind::Ordered) if self.keeps_records => {
+                encode(&mut self.encoded, record, Salt::new(0, SegmentId(0)), 0, 0);
+                section = Some(WITH_RECORD);
+                record.key
+            }
             Some(KeyspaceKind::Ordered) => record.key,
             Some(KeyspaceKind::Hashed) if section.is_some() => &[],
             _ => return false,
         };
         if self.memory.is_none() {
-            self.memory = MmapMut::map_anon(self.limit + KEY + LONGEST + START).ok();
+            self.memory = MmapMut::map_anon(self.limit + LONGEST_ITEM).ok();
         }
         let Some(memory) = &mut self.memory else { return false };
         self.count += 1;
         let starts = memory.len() - self.count * START;
         let (items, starts) = memory.split_at_mut(starts);
         starts[..START].copy_from_slice(&(self.items_end as u32).to_le_bytes());
-        let item = &mut items[self.items_end..][..KEY + key.len()];
+        let item = &mut items[self.items_end..][..KEY + key.len() + self.encoded.len()];
         item[..ORIGIN].copy_from_slice(&(offset as u32).to_le_bytes());
-        item[ORIGIN] = u8::from(origin == Origin::Entry);
+        item[ORIGIN] = if origin == Origin::Entry { IS_OF_ENTRY } else { 0 };
+        item[ORIGIN] |= if self.encoded.is_empty() { 0 } else { HAS_RECORD };
         item[KEY_LENGTH..SECTION].copy_from_slice(&(key.len() as u16).to_le_bytes());
         item[SECTION..KEYSPACE].copy_from_slice(&section.unwrap_or(0).to_be_bytes());
         item[KEYSPACE..KEY].copy_from_slice(&record.keyspace.0.to_be_bytes());
-        item[KEY..].copy_from_slice(key);
+        item[KEY..][..key.len()].copy_from_slice(key);
+        item[KEY + key.len()..].copy_from_slice(&self.encoded);
         self.items_end += item.len();
         true
     }
@@ -94,8 +118,11 @@ impl Deferred {
         self.items_end + self.count * START >= self.limit
     }
 
-    /// Removes all records. Returns their offsets and origins, ordered by section, keyspace and key.
-    pub(super) fn take_sorted(&mut self) -> impl Iterator<Item = (u64, Origin)> {
+    /// Removes all records. Returns their offsets, their origins, and the records that were kept,
+    /// ordered by section, keyspace and key.
+    pub(super) fn take_sorted(
+        &mut self,
+    ) -> impl Iterator<Item = (u64, Origin, Option<Record<'_>>)> {
         let count = std::mem::take(&mut self.count);
         self.items_end = 0;
         let memory = self.memory.as_deref_mut().unwrap_or_default();
@@ -104,8 +131,13 @@ impl Deferred {
         let item = move |start: &[u8; START]| &items[u32::from_le_bytes(*start) as usize..];
         starts.sort_unstable_by_key(|start| sort_key(item(start)));
         starts.iter().map(item).map(|item| {
-            let origin = if item[ORIGIN] == 0 { Origin::Write } else { Origin::Entry };
-            (u64::from(u32_at(item, 0)), origin)
+            let origin =
+                if item[ORIGIN] & IS_OF_ENTRY == 0 { Origin::Write } else { Origin::Entry };
+            let record = (item[ORIGIN] & HAS_RECORD != 0).then(|| {
+                let bytes = &item[SECTION + sort_key(item).len()..];
+                Header::decode(bytes).expect("it was just encoded").view(bytes)
+            });
+            (u64::from(u32_at(item, 0)), origin, record)
         })
     }
 }

@@ -9,18 +9,17 @@ use super::deferred::Deferred;
 use super::fate::{Fate, Origins, can_discard};
 use super::survivors::{Decision, STEP_BYTES, Survivors};
 use super::{Compacted, Compactor, Effort};
-use crate::error::{Error, Result, unless_full};
+use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
-use crate::options::Maintenance;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::throttle::Throttle;
 
 /// How long compaction ignores a segment that the device could not read.
-const UNREADABLE: Duration = Duration::from_secs(600);
+pub(super) const UNREADABLE: Duration = Duration::from_secs(600);
 
 impl Survivors {
     /// Rewrites one segment, unless it is corrupt or unreadable.
@@ -86,8 +85,9 @@ impl Survivors {
             self.end_output(&compactor.segments)?;
         }
         let throttle = compactor.throttle(effort);
-        let deferred = Deferred::new(compactor.options.segment_size);
-        Rewrite { survivors: self, compactor, victim, floor, throttle, copied: 0 }.run(deferred)
+        let deferred = Deferred::new(compactor);
+        Rewrite { survivors: self, compactor, victim, floor, effort, throttle, copied: 0 }
+            .run(deferred)
     }
 
     /// Makes all copies durable and removes the old segment.
@@ -104,6 +104,7 @@ struct Rewrite<'a> {
     victim: &'a Segment,
     /// Tombstones below this sequence hide nothing.
     floor: Sequence,
+    effort: Effort,
     throttle: Throttle<'a>,
     /// Bytes of the copies so far.
     copied: u64,
@@ -155,8 +156,11 @@ impl Rewrite<'_> {
     fn copy_in_order(&mut self, deferred: &mut Deferred) -> Result<ControlFlow<()>> {
         let Rewrite { compactor, victim, floor, .. } = *self;
         let mut content = Vec::new();
-        for (offset, origin) in deferred.take_sorted() {
-            let record = read_into(victim, offset, &mut content)?;
+        for (offset, origin, record) in deferred.take_sorted() {
+            let record = match record {
+                Some(record) => record,
+                None => read_into(victim, offset, &mut content)?,
+            };
             // The key may have changed since the scan. Also, a new output takes its `born` from this
             // decision, which must therefore be recent.
             let from = victim.location(offset);
@@ -180,15 +184,10 @@ impl Rewrite<'_> {
         if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.is_due() {
             return Ok(ControlFlow::Continue(()));
         }
-        let Compactor { options, checkpointer, signals, .. } = self.compactor;
+        let Compactor { signals, .. } = self.compactor;
         self.survivors.flush(self.compactor)?;
         self.throttle.pause();
-        if options.maintenance == Maintenance::Background && checkpointer.is_due() {
-            // A checkpoint cannot wait until the end of the rewrite, because the log keeps growing,
-            // and with it the time of the next opening. If the disk is full, this rewrite may free
-            // the space for it.
-            unless_full(checkpointer.write_during_maintenance(self.survivors))?;
-        }
+        self.compactor.checkpoint_if_due(self.survivors, self.effort)?;
         Ok(if signals.is_stopping() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 }

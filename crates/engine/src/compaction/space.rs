@@ -71,6 +71,7 @@ impl Compactor {
             }
         }
         let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(()) };
+        self.count_originals_as_stale();
         self.end_stale_segments(&mut survivors, |segment: &Segment| {
             let usage = segment.usage();
             (usage.stale + usage.tombstones) * STALE_PART > segment.records_length()

@@ -361,11 +361,26 @@ impl Segment {
     }
 
     /// Bytes that are not current: stale records, tombstones, and the originals of copies.
-    #[cfg(feature = "server")]
     pub fn outdated(&self) -> u64 {
-        let Usage { stale, tombstones, .. } = self.usage();
-        let others = self.records_length().saturating_sub(stale + tombstones);
-        stale + tombstones + self.copied.load(Ordering::Relaxed).min(others)
+        let Usage { stale, tombstones, .. } = self.usage_with_originals();
+        stale + tombstones
+    }
+
+    /// As [`usage`](Segment::usage), but the originals of copies are stale.
+    pub fn usage_with_originals(&self) -> Usage {
+        let usage = self.usage();
+        Usage { stale: usage.stale + self.originals(&usage), ..usage }
+    }
+
+    /// Counts the originals of copies as stale. The caller holds the maintenance lock.
+    pub fn count_originals_as_stale(&self) {
+        self.add_stale(self.originals(&self.usage()));
+        self.copied.store(0, Ordering::Relaxed);
+    }
+
+    fn originals(&self, usage: &Usage) -> u64 {
+        let others = self.records_length().saturating_sub(usage.stale + usage.tombstones);
+        self.copied.load(Ordering::Relaxed).min(others)
     }
 
     /// Counts a tombstone.

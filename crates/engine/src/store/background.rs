@@ -2,8 +2,8 @@
 //!
 //! *commit* does short work that writers may wait for. It commits for callers that do not block,
 //! syncs at intervals, creates the next segment ahead of need, seals full ones, and removes keys
-//! whose deadlines have just passed. *maintenance* does long work: checkpoints, compaction, and the
-//! search for keys that expire. Both stop when the store is closed.
+//! whose deadlines have just passed. *maintenance* does long work: checkpoints, compaction,
+//! gathering, and the search for keys that expire. Both stop when the store is closed.
 //!
 //! Both have the same priority as writers. They hold locks that writers need, also while they sync.
 //! On a busy machine, a thread of low priority would hold them for long. Long work pauses instead,
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
-use crate::compaction::Effort;
+use crate::compaction::{Effort, Gathering};
 use crate::disk::return_free_memory;
 use crate::error::Error;
 use crate::expiry;
@@ -127,7 +127,9 @@ fn maintenance_loop(core: &Core) {
         let _ = core.contents.segments.restore_reserve(0);
     }
     while !core.signals.is_stopping() {
-        core.signals.wait_for_maintenance(TICK);
+        if !std::mem::take(&mut work.is_gathering) {
+            core.signals.wait_for_maintenance(TICK);
+        }
         if core.contents.segments.fence.check().is_ok() {
             work.round(core);
         }
@@ -141,12 +143,15 @@ fn maintenance_loop(core: &Core) {
 }
 
 /// The state of the maintenance thread between rounds.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Work {
     appended: u64,
     rounds: u32,
     idle_rounds: u32,
     sweep: expiry::Sweep,
+    gathering: Gathering,
+    /// Whether gathering has more steps, so that the next round begins at once.
+    is_gathering: bool,
     /// Size of all indexes at the last check, in bytes.
     index_bytes: u64,
     /// Size of all indexes when free memory was last returned, in bytes.
@@ -210,16 +215,24 @@ impl Work {
             // Done first, because a checkpoint needs space too.
             let _ = core.compactor.make_space(Effort::ForWrites, || !core.compactor.lacks_space());
         }
+        let end = core.options.disk.monotonic() + TICK;
         loop {
             core.contents.keyspaces.free_unused(tolerated);
+            let step = self.gathering.run_background(&core.compactor, effort);
+            self.is_gathering = step.is_ok_and(|step| step.is_continue());
             // Checked between segments, because the log grows fastest while compaction is busy.
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
             }
             sections::extend_all(&core.contents.segments);
-            match core.compactor.run_background(effort) {
-                Ok(done) if done.segments > 0 && !core.signals.is_stopping() => {}
-                _ => return,
+            let compacted = core.compactor.run_background(effort);
+            let has_more = match self.is_gathering {
+                // Gathering may take hours, and the other work of a round must not wait for it.
+                true => core.options.disk.monotonic() < end,
+                false => compacted.is_ok_and(|done| done.segments > 0),
+            };
+            if !has_more || core.signals.is_stopping() {
+                return;
             }
         }
     }

@@ -102,6 +102,7 @@ impl Core {
             checkpointer: checkpointer.clone(),
             signals: signals.clone(),
             saves_space: AtomicBool::new(false),
+            gathered: AtomicU64::new(0),
         });
         let expirer = Arc::new(Expirer::new(contents.clone()));
         let committer = Arc::new(Committer::new(

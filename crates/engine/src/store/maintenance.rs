@@ -38,8 +38,8 @@ impl KvStore {
         self.contents().segments.fence.check().err()
     }
 
-    /// Rewrites all segments with stale data, within the budget of the options. Also rewrites those in
-    /// which keys of ordered keyspaces were written in random order, so that ranges read neighbours.
+    /// Rewrites all segments with stale data, within the budget of the options. Also brings the
+    /// records of ordered keyspaces together in the order of their keys, so that ranges read neighbours.
     ///
     /// # Errors
     /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].

@@ -28,6 +28,9 @@ pub struct Stats {
     pub user_bytes_written: u64,
     /// Records and checkpoints written since the store was opened.
     pub bytes_written: u64,
+    /// Records copied since the store was opened, so that neighbours in ordered keyspaces are
+    /// neighbours on disk.
+    pub gathered_bytes: u64,
     /// Stale bytes beyond the allowed amount, which compaction must still remove.
     pub compaction_debt: u64,
     /// Number of records with an expiry time, including old and expired ones.
@@ -66,6 +69,7 @@ impl Stats {
             index_bytes: core.contents.keyspaces.index_bytes(),
             user_bytes_written: load(&core.writer.user_bytes),
             bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
+            gathered_bytes: load(&core.compactor.gathered),
             compaction_debt: stale_bytes.saturating_sub(allowed),
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),

@@ -23,6 +23,8 @@ enum Step {
     Set(&'static str, &'static str, usize),
     /// Moves a key from one keyspace to another, in one batch.
     Move(&'static str, &'static str, &'static str),
+    /// Adds the field with this name to each of many collections in `two`, in one batch.
+    Grow(&'static str),
     Clear(&'static str),
     /// Removes all keys with a prefix from the keyspace `two`, which is ordered.
     RemovePrefix(&'static str),
@@ -32,7 +34,7 @@ enum Step {
     Checkpoint,
 }
 
-use Step::{Checkpoint, Clear, Compact, Drop, Move, RemovePrefix, Set, Swap};
+use Step::{Checkpoint, Clear, Compact, Drop, Grow, Move, RemovePrefix, Set, Swap};
 
 const CHANGES_OF_KEYSPACES: &[Step] = &[
     Set("default", "a", 10),
@@ -118,6 +120,28 @@ const SORTED_SURVIVORS: &[Step] = &[
     Compact,
 ];
 
+/// Compaction sorts each segment, merges them in several steps, and then removes them.
+const GATHERED: &[Step] = &[
+    Grow("a"),
+    Grow("b"),
+    Grow("c"),
+    Grow("d"),
+    Checkpoint,
+    Grow("e"),
+    Grow("f"),
+    Move("07a", "two", "one"),
+    Compact,
+    RemovePrefix("03"),
+];
+
+/// The keys of a field in all collections. Their records fill most of a segment.
+fn fields(name: &str) -> impl Iterator<Item = String> {
+    (0..32).map(move |collection| format!("{collection:02}{name}"))
+}
+
+/// Bytes of the value of a field.
+const FIELD: usize = 40;
+
 fn value(length: usize) -> String {
     "x".repeat(length)
 }
@@ -132,6 +156,10 @@ impl Step {
             Move(key, from, to) => {
                 let value = contents.get_mut(from).and_then(|keys| keys.remove(key)).unwrap();
                 contents.entry(to.to_owned()).or_default().insert(key.to_owned(), value);
+            }
+            Grow(name) => {
+                let keys = contents.entry("two".to_owned()).or_default();
+                keys.extend(fields(name).map(|key| (key, value(FIELD))));
             }
             Clear(keyspace) | Drop(keyspace) => _ = contents.remove(keyspace),
             RemovePrefix(prefix) => {
@@ -163,6 +191,11 @@ impl Step {
                 let mut batch = WriteBatch::new();
                 batch.remove(key).in_keyspace(&to).set(key, value);
                 from.write(&batch).map(drop)
+            }
+            Grow(name) => {
+                let mut batch = WriteBatch::new();
+                fields(name).for_each(|key| _ = batch.set(key, value(FIELD)));
+                keyspace("two")?.write(&batch).map(drop)
             }
             Clear(name) => keyspace(name)?.clear(),
             RemovePrefix(prefix) => keyspace("two")?.remove_prefix(prefix).map(drop),
@@ -241,6 +274,14 @@ fn ranges_are_removed_as_a_whole_or_not_at_all() {
 #[test]
 fn survivors_in_the_order_of_their_keys_are_recovered() {
     crash_at_every_call(SORTED_SURVIVORS);
+}
+
+#[test]
+fn records_that_are_gathered_across_segments_are_recovered() {
+    let store = open(&new_disk());
+    GATHERED.iter().for_each(|step| step.perform(&store).unwrap());
+    assert!(store.stats().gathered_bytes > store.stats().live_bytes * 3 / 2, "there is a merge");
+    crash_at_every_call(GATHERED);
 }
 
 fn crash_at_every_call(steps: &[Step]) {

@@ -7,14 +7,16 @@ use crate::reclaim::pin;
 use crate::store::Keyspace;
 
 const KEYS: usize = 1000;
+/// So many keys take several requests to the disk, and are worth gathering.
+const MANY_KEYS: usize = 4000;
 
 fn open_with_segments(disk: &SimDisk, bytes: u64) -> KvStore {
     let options = Options::tiny().segment_size(bytes).disk(Arc::new(disk.clone()));
     KvStore::open_with("/store", options).unwrap()
 }
 
-fn shuffled() -> impl Iterator<Item = usize> {
-    (0..KEYS).map(|number| number * 389 % KEYS)
+fn shuffled(keys: usize) -> impl Iterator<Item = usize> {
+    (0..keys).map(move |number| number * 389 % keys)
 }
 
 fn ordered(store: &KvStore, name: &str) -> Keyspace {
@@ -48,7 +50,7 @@ fn survivors_of_each_ordered_keyspace_are_neighbours() {
     let store = open_with_segments(&disk, 1 << 20);
     let keyspaces = [ordered(&store, "one"), ordered(&store, "two")];
     for value in ["old", "new"] {
-        for number in shuffled() {
+        for number in shuffled(KEYS) {
             keyspaces.iter().chain([&*store]).for_each(|keyspace| set(keyspace, number, value));
         }
     }
@@ -66,7 +68,7 @@ fn survivors_of_each_ordered_keyspace_are_neighbours() {
 fn keys_that_exceed_the_memory_are_sorted_in_several_runs() {
     let store = open_with_segments(&SimDisk::new(), 64 << 10);
     let keyspace = ordered(&store, "one");
-    shuffled().for_each(|number| set(&keyspace, number, "value"));
+    shuffled(KEYS).for_each(|number| set(&keyspace, number, "value"));
     let before = values(&keyspace);
     assert_eq!(store.compact().unwrap().segments, 1);
     let mut ranks: Vec<_> = locations(&store, &keyspace).into_iter().zip(0..).collect();
@@ -79,11 +81,11 @@ fn keys_that_exceed_the_memory_are_sorted_in_several_runs() {
 fn a_full_compaction_sorts_a_random_load_once_and_leaves_a_sorted_one() {
     let store = open_with_segments(&SimDisk::new(), 1 << 20);
     let (sorted, random) = (ordered(&store, "sorted"), ordered(&store, "random"));
-    (0..KEYS).for_each(|number| set(&sorted, number, "value"));
+    (0..MANY_KEYS).for_each(|number| set(&sorted, number, "value"));
     assert_eq!(store.compact().unwrap().segments, 0);
-    shuffled().for_each(|number| set(&random, number, "value"));
+    shuffled(MANY_KEYS).for_each(|number| set(&random, number, "value"));
     assert_eq!(store.compact().unwrap().segments, 1);
-    assert_eq!(neighbours(&store, &random), KEYS - 1);
+    assert_eq!(neighbours(&store, &random), MANY_KEYS - 1);
     assert_eq!(store.compact().unwrap().segments, 0);
 }
 
@@ -92,7 +94,7 @@ fn a_random_load_stays_while_its_changes_are_kept() {
     let options = Options::tiny().segment_size(1 << 20).keep_changes(Duration::from_secs(60));
     let store = KvStore::open_with("/store", options.disk(Arc::new(SimDisk::new()))).unwrap();
     let keyspace = ordered(&store, "one");
-    shuffled().for_each(|number| set(&keyspace, number, "value"));
+    shuffled(MANY_KEYS).for_each(|number| set(&keyspace, number, "value"));
     assert_eq!(store.compact().unwrap().segments, 0);
 }
 
@@ -100,7 +102,7 @@ fn a_random_load_stays_while_its_changes_are_kept() {
 fn a_segment_without_stale_data_is_not_sorted_while_a_snapshot_would_keep_it() {
     let store = open_with_segments(&SimDisk::new(), 1 << 20);
     let keyspace = ordered(&store, "one");
-    shuffled().for_each(|number| set(&keyspace, number, "only"));
+    shuffled(MANY_KEYS).for_each(|number| set(&keyspace, number, "only"));
     let snapshot = store.snapshot().unwrap();
     assert_eq!(store.compact().unwrap().segments, 0);
     drop(snapshot);

@@ -1,0 +1,308 @@
+//! Gathering: brings the records of ordered keyspaces together across segments, so that a range of
+//! keys needs few reads from the disk. It is an external sort.
+//!
+//! ```text
+//!  log         [ a1 b1 c1 a2 b2 c2 ]  [ a3 b3 c3 a4 b4 c4 ]
+//!   sort: an ordinary rewrite of each segment
+//!  survivors   [ a1 a2 b1 b2 c1 c2 ]  [ a3 a4 b3 b4 c3 c4 ]
+//!   merge: copies records in the order of the tree
+//!  survivors   [ a1 a2 a3 a4 b1 b2 ]  [ b3 b4 c1 c2 c3 c4 ]
+//! ```
+//!
+//! | file | idea |
+//! |---|---|
+//! | [`sample`] | what reading ranges costs in each segment, according to the trees |
+//! | [`plan`] | which segments are worth gathering together |
+//! | [`merge`] | copies their records, step by step |
+//! | [`batch`] | reads the records of a step with few requests |
+//!
+//! # Invariants
+//! - A merge only copies current records. It drops nothing and removes no segment. So it leaves what
+//!   a crash during a rewrite leaves: two copies with equal content and sequence.
+//! - A merge may end after any step. Nothing about it is stored, and the next plan finds the rest.
+//! - The originals count as stale when the merge has ended. Otherwise compaction would rewrite the
+//!   half-emptied sources. Checkpoints count them at once.
+//! - Only segments that compaction may rewrite are gathered, so their space can be freed.
+//! - The maintenance lock is released after each step.
+
+mod batch;
+mod merge;
+mod plan;
+mod sample;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use self::merge::Merge;
+use self::sample::Sample;
+use super::choose::{Output, Victim, may_rewrite};
+use super::{Compacted, Compactor, Effort, Progress, Survivors};
+use crate::error::{Error, Result};
+use crate::ids::SegmentId;
+use crate::keyspaces::catalog::KeyspaceKind;
+use crate::log::Segment;
+use crate::manifest::Role;
+use crate::options::Options;
+use crate::throttle::Throttle;
+
+/// A segment is gathered if that divides the cost of reading its records by this.
+const GAIN: f64 = 2.0;
+/// The same while the store is busy. Waiting for more segments saves copies.
+const BUSY_GAIN: f64 = 4.0;
+/// Maximum number of segments in one job. It limits the disk space, and keeps the reads long.
+const MOST_SOURCES: u64 = 32;
+/// An idle store may end the segment being written from this part of its size.
+const PART_OF_SEGMENT: u64 = 16;
+/// A full compaction copies at most this multiple of the log, whatever is written meanwhile.
+const MOST_PASSES: u64 = 16;
+
+/// The cost of one request to the disk, in bytes that it could transfer instead. Small segments
+/// have a lower one, so that a whole segment is always worth several requests.
+fn request_cost(options: &Options) -> u64 {
+    (options.segment_size / 4).min(64 << 10)
+}
+
+enum Job {
+    /// Segments of the log to rewrite, the last one first.
+    Sort(Vec<SegmentId>),
+    Merge(Merge),
+}
+
+/// The state of gathering between its steps.
+#[derive(Default)]
+pub struct Gathering {
+    job: Option<Job>,
+    /// Whether the last job sorted. Then a merge comes first, so that a growing log cannot starve it.
+    has_sorted: bool,
+    /// The candidates of the last plan, and whether each was sealed.
+    planned: Vec<(SegmentId, bool)>,
+    /// The gain that the last plan required.
+    planned_gain: f64,
+    /// Later segments of the log are ignored.
+    newest: Option<SegmentId>,
+    done: Compacted,
+    /// Bytes that merges have copied.
+    merged: u64,
+}
+
+impl Gathering {
+    /// Does one step if the log exceeds the memory budget. Continues if more steps may follow.
+    ///
+    /// # Errors
+    /// As [`Compactor::run_background`].
+    pub fn run_background(
+        &mut self,
+        compactor: &Compactor,
+        effort: Effort,
+    ) -> Result<ControlFlow<()>> {
+        if compactor.segments.memory.is_exceeded() {
+            return self.step(compactor, effort);
+        }
+        if self.job.take().is_some() {
+            let _survivors = compactor.maintenance.lock();
+            compactor.count_originals_as_stale();
+        }
+        Ok(ControlFlow::Break(()))
+    }
+
+    /// Gathers all that is worth it, and removes the emptied segments. This frees nothing, so it ends
+    /// if disk space is short, or if a snapshot would keep the old segments.
+    pub(super) fn run_full(
+        compactor: &Compactor,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Compacted> {
+        let all = compactor.segments.all();
+        let log: u64 = all.iter().map(|segment| segment.records_length()).sum();
+        let mut gathering = Gathering { newest: all.last().map(|it| it.id), ..Default::default() };
+        drop(all);
+        let start = compactor.gathered.load(Ordering::Relaxed);
+        loop {
+            let step = match gathering.step(compactor, Effort::Full) {
+                Err(Error::DiskFull { .. }) => ControlFlow::Break(()),
+                step => step?,
+            };
+            let done = compactor.gathered.load(Ordering::Relaxed) - start;
+            let is_last = step.is_break() || done > log * MOST_PASSES;
+            if gathering.merged > 0 && (is_last || gathering.job.is_none()) {
+                gathering.remove_sources(compactor, progress)?;
+            }
+            if is_last {
+                return Ok(gathering.done);
+            }
+            progress(Progress { done, total: done.max(log) });
+            compactor.free_removed_files();
+        }
+    }
+
+    fn remove_sources(
+        &mut self,
+        compactor: &Compactor,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<()> {
+        let removed = match compactor.compact_all(progress) {
+            Err(Error::DiskFull { .. }) => Compacted::default(),
+            removed => removed?,
+        };
+        self.done.segments += removed.segments;
+        self.done.bytes_freed +=
+            removed.bytes_freed.saturating_sub(std::mem::take(&mut self.merged));
+        Ok(())
+    }
+
+    fn step(&mut self, compactor: &Compactor, effort: Effort) -> Result<ControlFlow<()>> {
+        let keyspaces = compactor.contents.keyspaces.all();
+        let has_keys =
+            keyspaces.iter().any(|it| it.kind == KeyspaceKind::Ordered && it.index.len() > 0);
+        drop(keyspaces);
+        if !has_keys && self.job.is_none()
+            || compactor.signals.is_stopping()
+            || compactor.segments.snapshots.exist()
+        {
+            return Ok(ControlFlow::Break(()));
+        }
+        let mut survivors = compactor.maintenance.lock();
+        let job = match self.job.take() {
+            Some(job) => Some(job),
+            None => self.plan(compactor, &mut survivors, effort)?,
+        };
+        let Some(job) = job else { return Ok(ControlFlow::Break(())) };
+        if compactor.lacks_space() {
+            self.planned.clear();
+            compactor.count_originals_as_stale();
+            return Ok(ControlFlow::Break(()));
+        }
+        let effort = if effort == Effort::Full { effort } else { Effort::Gather };
+        self.has_sorted = matches!(job, Job::Sort(_));
+        let mut throttle = compactor.throttle(effort);
+        self.job = match job {
+            Job::Sort(segments) => self.sort(compactor, &mut survivors, segments, effort)?,
+            Job::Merge(merge) => self.merge(compactor, &mut survivors, merge, &mut throttle)?,
+        };
+        compactor.checkpoint_if_due(&mut survivors, effort)?;
+        drop(survivors);
+        if !self.has_sorted {
+            // A backup that waits for the lock gets it now.
+            throttle.pause();
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Rewrites the next segment. Returns the rest of the job.
+    fn sort(
+        &mut self,
+        compactor: &Compactor,
+        survivors: &mut Survivors,
+        mut segments: Vec<SegmentId>,
+        effort: Effort,
+    ) -> Result<Option<Job>> {
+        let segment = segments.pop().and_then(|id| compactor.segments.by_id(id));
+        if let Some(segment) = segment.filter(|segment| may_gather(compactor, segment)) {
+            let (length, before) = (segment.records_length(), self.done);
+            let victim = Victim { segment, output: Output::Any };
+            survivors.compact(compactor, &victim, effort, &mut self.done)?;
+            if self.done.segments > before.segments {
+                let freed = self.done.bytes_freed - before.bytes_freed;
+                compactor.gathered.fetch_add(length - freed, Ordering::Relaxed);
+            }
+        }
+        Ok((!segments.is_empty()).then_some(Job::Sort(segments)))
+    }
+
+    /// Copies the next records. Returns the rest of the job.
+    fn merge(
+        &mut self,
+        compactor: &Compactor,
+        survivors: &mut Survivors,
+        mut merge: Merge,
+        throttle: &mut Throttle<'_>,
+    ) -> Result<Option<Job>> {
+        let step = merge.step(compactor, survivors, throttle);
+        // Copies that were not written are valid only at their offset in this output.
+        survivors.discard();
+        if let Ok(ControlFlow::Continue(copied)) = step {
+            self.merged += copied;
+            compactor.gathered.fetch_add(copied, Ordering::Relaxed);
+            return Ok(Some(Job::Merge(merge)));
+        }
+        compactor.count_originals_as_stale();
+        // Otherwise shorter runs would follow in this segment, and the long one be copied with them.
+        let sealed = survivors.seal(&compactor.segments);
+        step.and(sealed).map(|()| None)
+    }
+
+    /// Finds the next job. Looks at the trees only if the segments have changed.
+    fn plan(
+        &mut self,
+        compactor: &Compactor,
+        survivors: &mut Survivors,
+        effort: Effort,
+    ) -> Result<Option<Job>> {
+        let candidates = self.candidates(compactor, survivors, effort);
+        let ids: Vec<_> = candidates.iter().map(|it| (it.id, it.is_sealed())).collect();
+        let gain = if effort == Effort::Busy { BUSY_GAIN } else { GAIN };
+        if ids.is_empty() || ids == self.planned && gain >= self.planned_gain {
+            return Ok(None);
+        }
+        let most = most_sources(compactor, &candidates);
+        if most == 0 {
+            return Ok(None);
+        }
+        (self.planned, self.planned_gain) = (ids, gain);
+        let sample = Sample::of(compactor, &candidates);
+        let is_sorted = |number: &usize| candidates[*number].role == Role::Survivors;
+        let choose = |among: Vec<usize>| plan::choose(&sample, among, gain, most);
+        let to_merge = || choose((0..candidates.len()).filter(is_sorted).collect());
+        let mut chosen = if self.has_sorted { to_merge() } else { Vec::new() };
+        if chosen.is_empty() {
+            chosen = plan::worthwhile(&sample, (0..candidates.len()).collect(), gain);
+            chosen.retain(|number| !is_sorted(number));
+            chosen.truncate(MOST_SOURCES as usize);
+        }
+        if chosen.is_empty() && !self.has_sorted {
+            chosen = to_merge();
+        }
+        let Some(merges) = chosen.first().map(is_sorted) else { return Ok(None) };
+        let ids: Vec<_> = chosen.iter().rev().map(|number| candidates[*number].id).collect();
+        if chosen.iter().any(|number| !candidates[*number].is_sealed()) {
+            compactor.end_stale_segments(survivors, |segment| ids.contains(&segment.id))?;
+        }
+        Ok(Some(if merges {
+            Job::Merge(Merge::new(&compactor.options, ids))
+        } else {
+            Job::Sort(ids)
+        }))
+    }
+
+    /// The segments that may be gathered, oldest first. Those being written must be ended for it.
+    fn candidates(
+        &self,
+        compactor: &Compactor,
+        survivors: &Survivors,
+        effort: Effort,
+    ) -> Vec<Arc<Segment>> {
+        let Compactor { options, replicas, log_end, .. } = compactor;
+        let may_end_log =
+            effort == Effort::Idle && options.keep_changes.is_zero() && !replicas.in_use();
+        let active = log_end.lock().active().map(|active| (active.id, active.records_length()));
+        let active = active
+            .filter(|(_, length)| may_end_log && *length >= options.segment_size / PART_OF_SEGMENT);
+        let open = [active.map(|(id, _)| id), survivors.output()];
+        let mut all = compactor.segments.all();
+        all.retain(|it| it.role == Role::Survivors || self.newest.is_none_or(|id| it.id <= id));
+        all.retain(|segment| open.contains(&Some(segment.id)) || may_gather(compactor, segment));
+        all
+    }
+}
+
+fn may_gather(compactor: &Compactor, segment: &Segment) -> bool {
+    may_rewrite(compactor, segment, Effort::Full, compactor.options.disk.monotonic())
+}
+
+/// How many segments a job may copy: they take at most half of the free disk space.
+fn most_sources(compactor: &Compactor, candidates: &[Arc<Segment>]) -> usize {
+    let segments = &compactor.segments;
+    let free = segments.disk.free_space(segments.names.folder()).unwrap_or(0);
+    let longest = candidates.iter().map(|segment| segment.end()).max().unwrap_or(1);
+    if compactor.lacks_space() { 0 } else { (free / 2 / longest).min(MOST_SOURCES) as usize }
+}

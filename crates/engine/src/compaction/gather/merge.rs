@@ -1,0 +1,176 @@
+//! Copies the current records of some sorted segments in the order of the trees.
+//!
+//! Each step takes the next locations in these segments from a tree, reads their records as one
+//! [`Batch`], and copies them. The sources are sorted, so a step reads one piece of each run.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::batch::Batch;
+use super::may_gather;
+use crate::compaction::fate::{Fate, Origin};
+use crate::compaction::survivors::{Decision, STEP_BYTES};
+use crate::compaction::{Compactor, Survivors};
+use crate::error::Result;
+use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence};
+use crate::keyspaces::key_index::KeyIndex;
+use crate::log::Segment;
+use crate::log::keys::LogKeys;
+use crate::options::Options;
+use crate::ordered::{Cut, Tree};
+use crate::reclaim::pin;
+use crate::throttle::Throttle;
+
+/// Maximum number of records in a step.
+const MOST_RECORDS: usize = 1 << 17;
+/// The length that the first step expects of a record, in bytes.
+const EXPECTED_LENGTH: usize = 256;
+/// Number of index entries that are read while the thread is pinned.
+const ENTRIES_AT_ONCE: usize = 1 << 14;
+/// A step ends after it has looked at so many index entries.
+const MOST_ENTRIES: u64 = 1 << 26;
+
+/// A merge in progress.
+pub(super) struct Merge {
+    sources: Vec<SegmentId>,
+    /// The keyspace that is being merged, or an earlier number. Wider than the numbers of keyspaces.
+    keyspace: u32,
+    /// The rank at which the next step begins.
+    rank: u64,
+    /// The key before that rank, if it is known. Unlike the rank, it is not shifted by writes.
+    last_key: Option<Vec<u8>>,
+    /// Number of records that probably fit into a batch.
+    records: usize,
+}
+
+impl Merge {
+    pub(super) fn new(options: &Options, sources: Vec<SegmentId>) -> Merge {
+        let records = Batch::capacity(options) / EXPECTED_LENGTH;
+        Merge { sources, keyspace: 0, rank: 0, last_key: None, records }
+    }
+
+    /// Copies the next records and syncs them. Continues with their bytes, or breaks at the end.
+    ///
+    /// # Errors
+    /// Those of writing the output. Records that cannot be read stay where they are.
+    pub(super) fn step(
+        &mut self,
+        compactor: &Compactor,
+        survivors: &mut Survivors,
+        throttle: &mut Throttle<'_>,
+    ) -> Result<ControlFlow<(), u64>> {
+        // Compaction may have removed some since the last step.
+        let sources = self.sources.iter().filter_map(|id| compactor.segments.by_id(*id));
+        let sources: Vec<_> = sources.filter(|segment| may_gather(compactor, segment)).collect();
+        let keyspaces = compactor.contents.keyspaces.all();
+        let next = keyspaces.iter().find_map(|keyspace| match &keyspace.index {
+            KeyIndex::Ordered(tree) if u32::from(keyspace.number.0) >= self.keyspace => {
+                Some((keyspace.number, tree))
+            }
+            _ => None,
+        });
+        let Some((KeyspaceNumber(number), tree)) = next.filter(|_| !sources.is_empty()) else {
+            return Ok(ControlFlow::Break(()));
+        };
+        if u32::from(number) > self.keyspace {
+            self.begin(number.into());
+        }
+        let (locations, next_rank) = self.next_locations(compactor, tree, &sources);
+        let Some(batch) = Batch::read(compactor, &sources, &locations, throttle)? else {
+            self.records = (locations.len() / 2).max(1);
+            return Ok(ControlFlow::Continue(0));
+        };
+        let copied = copy(compactor, survivors, &batch, &locations, throttle)?;
+        let is_full = locations.len() == self.records;
+        let last = is_full.then(|| batch.record(locations.len() - 1)).flatten();
+        self.last_key = last.map(|record| record.key.to_vec());
+        if is_full {
+            let fitting = self.records * (Batch::capacity(&compactor.options) / 4 * 3);
+            self.records = (fitting / batch.length().max(1)).clamp(1, MOST_RECORDS);
+        }
+        match next_rank {
+            Some(rank) => self.rank = rank,
+            None => self.begin(self.keyspace + 1),
+        }
+        drop(batch);
+        if copied > 0 {
+            // Pages that are not written yet take memory that the operating system cannot reuse.
+            survivors.make_durable(compactor)?;
+        }
+        Ok(ControlFlow::Continue(copied))
+    }
+
+    fn begin(&mut self, keyspace: u32) {
+        (self.keyspace, self.rank, self.last_key) = (keyspace, 0, None);
+    }
+
+    /// The next locations in `sources`, and the rank after them unless the tree has ended. Concurrent
+    /// writes may shift the ranks, so that a few are skipped or repeated.
+    fn next_locations(
+        &self,
+        compactor: &Compactor,
+        tree: &Tree,
+        sources: &[Arc<Segment>],
+    ) -> (Vec<Location>, Option<u64>) {
+        let slots = sources.iter().map(|segment| usize::from(segment.slot.0));
+        let mut is_source = vec![false; slots.clone().max().map_or(0, |slot| slot + 1)];
+        slots.for_each(|slot| is_source[slot] = true);
+        let after_key = self.last_key.as_ref().and_then(|key| {
+            let guard = pin();
+            let keys = LogKeys { segments: &compactor.segments, guard: &guard };
+            tree.view(&guard).rank_at(Cut::Behind(key), &keys).ok()
+        });
+        let first = after_key.unwrap_or(self.rank);
+        let (mut rank, mut locations) = (first, Vec::new());
+        while rank - first < MOST_ENTRIES {
+            let guard = pin();
+            let view = tree.view(&guard);
+            if rank >= view.len() {
+                return (locations, None);
+            }
+            for location in view.cursor(rank).take(ENTRIES_AT_ONCE) {
+                rank += 1;
+                if is_source.get(usize::from(location.slot().0)) == Some(&true) {
+                    locations.push(location);
+                    if locations.len() == self.records {
+                        return (locations, Some(rank));
+                    }
+                }
+            }
+        }
+        (locations, Some(rank))
+    }
+}
+
+/// Copies the records that are still current, unless the store is being closed. Returns their bytes.
+fn copy(
+    compactor: &Compactor,
+    survivors: &mut Survivors,
+    batch: &Batch,
+    locations: &[Location],
+    throttle: &mut Throttle<'_>,
+) -> Result<u64> {
+    let mut copied = 0;
+    for (number, from) in locations.iter().enumerate() {
+        let Some(record) = batch.record(number) else { continue };
+        // With this floor, an expired record is kept too. The origin matters only for stale records.
+        match Decision::about(compactor, &record, Origin::Write, *from, Sequence(0)) {
+            Ok(decision) if decision.fate == Fate::Keep => {
+                let length = survivors.copy(compactor, &record, decision)?;
+                copied += length;
+                throttle.spend(length);
+            }
+            // The record is no longer current. The rewrite of its segment decides about it.
+            Ok(_) | Err(_) => {}
+        }
+        if survivors.scratch.len() >= STEP_BYTES {
+            survivors.flush(compactor)?;
+            throttle.pause();
+            if compactor.signals.is_stopping() {
+                break;
+            }
+        }
+    }
+    survivors.flush(compactor)?;
+    Ok(copied)
+}
