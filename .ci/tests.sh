@@ -160,6 +160,12 @@ exhaustive_ordered() {
     ARYAVARTH_KEYSPACE=ordered must_test run_built engine faults --include-ignored
 }
 
+exhaustive_compressed() {
+    # The same promises when compaction compresses values.
+    ARYAVARTH_COMPRESSION=always must_test run_built engine crash --include-ignored --skip writes_
+    ARYAVARTH_COMPRESSION=always must_test run_built engine faults --include-ignored
+}
+
 exhaustive_faults() {
     # Crashes of the server at every call; the step "tests" has tried only some of the calls.
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: scripts::

@@ -90,6 +90,9 @@ impl MetaGroup {
             tracing::warn!(%error, "cluster version not written");
         }
         self.node.roster().raise_version(version);
+        if version >= aryavarth_topology::ClusterVersion::COMPRESSED_VALUES {
+            self.context.store.allow_compression();
+        }
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {

@@ -12,7 +12,8 @@
 //! writers wait only for that. After a crash before the new manifest, both copies exist, with equal
 //! content and sequence. After it, only the new one exists, and it is synced. Records of
 //! ordered keyspaces are copied last, in the order of their keys (see `deferred`). `gather` also
-//! brings them together across segments.
+//! brings them together across segments. Values may be compressed on the way (see `compressor` and
+//! `shrink`).
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
@@ -30,11 +31,14 @@
 //!   newest state of one. From other segments, only the effects of applied entries are kept.
 
 mod choose;
+mod compressor;
 mod deferred;
 mod fate;
 mod gather;
 mod parts;
 mod rewrite;
+mod sample;
+mod shrink;
 mod space;
 mod survivors;
 
@@ -118,6 +122,8 @@ pub struct Compactor {
     pub saves_space: AtomicBool,
     /// Bytes copied in order to gather records, since the store was opened.
     pub gathered: AtomicU64,
+    /// False on a node until its cluster allows compressed values.
+    pub may_compress: AtomicBool,
 }
 
 impl Compactor {
@@ -210,12 +216,14 @@ impl Compactor {
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.free_removed_files();
-        let third = Gathering::run_full(self, progress)?;
+        let third = self.shrink_all(progress)?;
+        let fourth = Gathering::run_full(self, progress)?;
         // If there is too little space, the reserve is restored later.
         let _ = self.segments.restore_reserve(0);
+        let passes = [first, second, third, fourth];
         Ok(Compacted {
-            segments: first.segments + second.segments + third.segments,
-            bytes_freed: first.bytes_freed + second.bytes_freed + third.bytes_freed,
+            segments: passes.iter().map(|pass| pass.segments).sum(),
+            bytes_freed: passes.iter().map(|pass| pass.bytes_freed).sum(),
         })
     }
 

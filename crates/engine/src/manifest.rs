@@ -22,7 +22,8 @@
 //!
 //! `version` is 1, or 2 if the log may have `Deadline` records, or 3 if there are keyspaces, or 4 if
 //! the log may have values with tags, or 5 if ranges of keys were removed, or 6 if the log may have
-//! values with the tags 7 and 15. Each of them includes the ones before.
+//! values with the tags 7 and 15, or 7 if it may have compressed values. Each of them includes the ones
+//! before.
 //!
 //! The manifest is replaced atomically: the new one is written under another name, synced and
 //! renamed, and the directory is synced. So the file is always either the old list or the new one.
@@ -43,8 +44,8 @@ use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence, UnixMillis, ValueTag};
 use crate::keyspaces::catalog::Catalog;
 use crate::names::{
-    DEADLINES_VERSION, ESCAPE_TAGS_VERSION, FORMAT_VERSION, KEYSPACES_VERSION, MANIFEST_MAGIC,
-    Names, RANGES_VERSION, TAGS_VERSION,
+    COMPRESSION_VERSION, DEADLINES_VERSION, ESCAPE_TAGS_VERSION, FORMAT_VERSION, KEYSPACES_VERSION,
+    MANIFEST_MAGIC, Names, RANGES_VERSION, TAGS_VERSION,
 };
 
 const HEADER_LENGTH: usize = 64;
@@ -103,6 +104,8 @@ pub enum Records {
     WithTags,
     /// Also the tags 7 and 15, which the server gives to values of module types.
     WithEscapeTags,
+    /// Also [compressed](crate::compression) values.
+    WithCompression,
 }
 
 impl Records {
@@ -122,6 +125,7 @@ impl Records {
             Records::WithDeadlines => DEADLINES_VERSION,
             Records::WithTags => TAGS_VERSION,
             Records::WithEscapeTags => ESCAPE_TAGS_VERSION,
+            Records::WithCompression => COMPRESSION_VERSION,
         }
     }
 }
@@ -202,6 +206,7 @@ impl Manifest {
             DEADLINES_VERSION | KEYSPACES_VERSION => Records::WithDeadlines,
             TAGS_VERSION | RANGES_VERSION => Records::WithTags,
             ESCAPE_TAGS_VERSION => Records::WithEscapeTags,
+            COMPRESSION_VERSION => Records::WithCompression,
             _ => return Err(Error::NewerFormat { path: path.to_owned(), version }),
         };
         let segments_end = HEADER_LENGTH + count * ENTRY_LENGTH;
@@ -353,6 +358,7 @@ mod tests {
             (with_removed_range(), 5),
             (Manifest { records: Records::WithEscapeTags, ..sample() }, 6),
             (Manifest { records: Records::WithEscapeTags, ..with_removed_range() }, 6),
+            (Manifest { records: Records::WithCompression, ..sample() }, 7),
         ] {
             assert_eq!(manifest.encode()[8], version);
             assert_eq!(Manifest::decode(&manifest.encode(), Path::new("m")).unwrap(), manifest);
@@ -377,12 +383,12 @@ mod tests {
     #[test]
     fn a_newer_version_is_refused_by_its_number() {
         let mut bytes = sample().encode();
-        bytes[8] = 7;
+        bytes[8] = 8;
         let body = bytes.len() - CHECKSUM_LENGTH;
         let checksum = crc32c::crc32c(&bytes[..body]);
         bytes[body..].copy_from_slice(&checksum.to_le_bytes());
         let refused = Manifest::decode(&bytes, Path::new("m"));
-        assert!(matches!(refused, Err(Error::NewerFormat { version: 7, .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::NewerFormat { version: 8, .. })), "{refused:?}");
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub const RANGES_VERSION: u32 = 5;
 /// Version of a manifest whose log may contain values with the tags 7 and 15. Older servers would
 /// remove the elements of such values. It also has a list of removed ranges, which may be empty.
 pub const ESCAPE_TAGS_VERSION: u32 = 6;
+/// Version of a manifest whose log may contain compressed values.
+pub const COMPRESSION_VERSION: u32 = 7;
 
 /// The names of a store's folder and segments. A store keeps its layout: the folder that contains
 /// its files determines it.

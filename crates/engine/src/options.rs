@@ -39,6 +39,22 @@ pub enum Maintenance {
     Manual,
 }
 
+/// When compaction compresses values. It needs the feature `zstd`.
+///
+/// Only values of 64 bytes to 64 KiB in hashed keyspaces are compressed, and only if that saves space.
+/// Writes never compress. Reading a compressed value takes about 2 µs longer. After the first one,
+/// earlier releases and builds without the feature refuse the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "server"), non_exhaustive)]
+pub enum Compression {
+    /// Compaction writes plain values, unless the disk is too full for that.
+    Never,
+    /// While the log is larger than [`Options::memory_budget`]. Compressed values stay so.
+    Auto,
+    /// Whatever the size of the log.
+    Always,
+}
+
 /// The clock that decides when keys expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timekeeper {
@@ -66,6 +82,7 @@ pub struct Options {
     pub(crate) compaction_budget: u64,
     pub(crate) checkpoint_interval: u64,
     pub(crate) memory_budget: u64,
+    pub(crate) compression: Compression,
     pub(crate) max_key_length: usize,
     pub(crate) max_value_length: usize,
     pub(crate) create: Create,
@@ -120,6 +137,7 @@ impl Default for Options {
             compaction_budget: 128 << 20,
             checkpoint_interval: 32 << 20,
             memory_budget: u64::MAX,
+            compression: Compression::Auto,
             max_key_length: MAX_KEY_LENGTH,
             max_value_length: MAX_VALUE_LENGTH,
             create: Create::IfMissing,
@@ -278,6 +296,12 @@ impl Options {
         self
     }
 
+    /// When compaction compresses values. Default: [`Compression::Auto`].
+    pub fn compression(mut self, compression: Compression) -> Options {
+        self.compression = compression;
+        self
+    }
+
     /// How long a [`Snapshot`](crate::Snapshot) can be read. Checked when
     /// compaction removes files, and several times a second if there are background threads. Default:
     /// 1 hour.
@@ -335,6 +359,9 @@ impl Options {
         check("checkpoint_interval", self.checkpoint_interval, 4 << 10, u64::MAX)?;
         check("max_key_length", self.max_key_length, MIN_KEY_LENGTH, MAX_KEY_LENGTH)?;
         check("max_value_length", self.max_value_length, 0, MAX_VALUE_LENGTH)?;
+        if self.compression == Compression::Always {
+            crate::compression::require("`Compression::Always`")?;
+        }
         if let Durability::Interval(interval) = self.durability {
             let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
             check("durability interval in milliseconds", millis, 1, 3_600_000)?;

@@ -20,7 +20,7 @@
 //! `unsynced` is the distance from the last byte known to be synced to this record when it was
 //! written, in units of 8 bytes. Recovery uses it to distinguish a torn tail from corruption. Flag MORE
 //! means that the next record belongs to the same batch. The upper four bits of `flags` are the tag
-//! of the value.
+//! of the value. Flag COMPRESSED is described in [`stored`].
 //!
 //! # Invariants
 //! - A record starts at a multiple of 8, and its length is a multiple of 8.
@@ -29,8 +29,10 @@
 
 mod checksum;
 mod plain;
+mod stored;
 
 pub use self::plain::PlainSet;
+pub use self::stored::{MAX_COMPRESSED_VALUE, Stored};
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence, ShardId, UnixMillis, ValueTag, align};
 use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 
@@ -39,6 +41,7 @@ pub const HEADER_LENGTH: usize = 28;
 const EXPIRY_LENGTH: usize = 8;
 const FLAG_MORE: u8 = 1;
 const FLAG_EXPIRES: u8 = 2;
+const FLAG_COMPRESSED: u8 = 4;
 /// Position of the tag in the flags.
 const TAG_SHIFT: u32 = 4;
 const TAG_BITS: u8 = ValueTag::MAX << TAG_SHIFT;
@@ -57,6 +60,8 @@ pub enum Kind {
     State = 4,
     /// Changes when the key expires. The value remains in an older record, at a [`ValuePlace`].
     Deadline = 5,
+    /// The dictionary for the compressed values of its segment. Its key is no user key.
+    Dictionary = 6,
 }
 
 impl Kind {
@@ -151,6 +156,8 @@ pub enum Malformed {
     Field(&'static str),
     /// The checksum does not match: the bytes changed, or they belong in another place.
     Checksum,
+    /// The checksum matches, but the value cannot be decompressed.
+    Compressed,
 }
 
 impl Malformed {
@@ -161,6 +168,9 @@ impl Malformed {
             Malformed::Short => "the record reaches past the end of the data".to_owned(),
             Malformed::Field(field) => format!("the record's {field} is not valid"),
             Malformed::Checksum => "the record's checksum does not match".to_owned(),
+            Malformed::Compressed => {
+                "the value cannot be decompressed with the segment's dictionary".to_owned()
+            }
         }
     }
 }
@@ -190,9 +200,22 @@ pub fn encoded_length(key: usize, value: usize, expires_at: Option<UnixMillis>) 
 /// Appends the encoded record to `out`, for offset `offset` of the segment with `salt`. All of the
 /// segment below `synced_to` is known to be synced.
 pub fn encode(out: &mut Vec<u8>, record: &Record<'_>, salt: Salt, offset: u64, synced_to: u64) {
+    encode_as(out, (record, None), salt, offset, synced_to);
+}
+
+/// As [`encode`], but stores the `compressed` form of the value if there is one.
+#[inline(always)]
+pub fn encode_as(
+    out: &mut Vec<u8>,
+    (record, compressed): (&Record<'_>, Option<&[u8]>),
+    salt: Salt,
+    offset: u64,
+    synced_to: u64,
+) {
     assert!((1..=MAX_KEY_LENGTH).contains(&record.key.len()));
     assert!(record.value.len() <= MAX_VALUE_LENGTH);
-    let length = encoded_length(record.key.len(), record.value.len(), record.expires_at) as usize;
+    let (value, mut lengths) = (compressed.unwrap_or(record.value), record.value.len() as u32);
+    let length = encoded_length(record.key.len(), value.len(), record.expires_at) as usize;
     let start = out.len();
     out.reserve(length);
     let unsynced = u32::try_from((offset - synced_to) / 8).unwrap_or(u32::MAX);
@@ -203,10 +226,16 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>, salt: Salt, offset: u64, s
     if record.expires_at.is_some() {
         flags |= FLAG_EXPIRES;
     }
+    if compressed.is_some() {
+        assert!(record.kind == Kind::Set && record.value.len() <= MAX_COMPRESSED_VALUE);
+        assert!(value.len() < record.value.len());
+        flags |= FLAG_COMPRESSED;
+        lengths = lengths << 16 | value.len() as u32;
+    }
     let mut header = [0; HEADER_LENGTH];
     header[4..8].copy_from_slice(&unsynced.to_le_bytes());
     header[8..16].copy_from_slice(&record.sequence.0.to_le_bytes());
-    header[16..20].copy_from_slice(&(record.value.len() as u32).to_le_bytes());
+    header[16..20].copy_from_slice(&lengths.to_le_bytes());
     header[20..22].copy_from_slice(&((record.key.len() - 1) as u16).to_le_bytes());
     header[22..24].copy_from_slice(&record.shard.0.to_le_bytes());
     header[24] = record.kind as u8;
@@ -217,7 +246,7 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>, salt: Salt, offset: u64, s
         out.extend_from_slice(&at.0.to_le_bytes());
     }
     out.extend_from_slice(record.key);
-    out.extend_from_slice(record.value);
+    out.extend_from_slice(value);
     out.resize(start + length, 0);
     let checksum = salt.checksum(offset, &out[start + 4..]);
     out[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
@@ -230,7 +259,9 @@ pub struct Header {
     checksum: u32,
     unsynced: u32,
     sequence: Sequence,
-    value_length: usize,
+    value_length: u32,
+    /// Less than `value_length` if the value is compressed.
+    stored_length: u32,
     key_length: usize,
     shard: ShardId,
     keyspace: KeyspaceNumber,
@@ -266,23 +297,34 @@ impl Header {
             3 => Kind::Entry,
             4 => Kind::State,
             5 => Kind::Deadline,
+            6 => Kind::Dictionary,
             0 if bytes.iter().all(|b| *b == 0) => return Err(Malformed::Empty),
             _ => return Err(Malformed::Field("kind")),
         };
         let flags = bytes[25];
-        let allowed = if kind.gives_value() { TAG_BITS } else { 0 };
+        let allowed = match kind {
+            Kind::Set => TAG_BITS | FLAG_COMPRESSED,
+            Kind::Deadline => TAG_BITS,
+            _ => 0,
+        };
         if flags & !(FLAG_MORE | FLAG_EXPIRES | allowed) != 0 {
             return Err(Malformed::Field("flags"));
         }
         let keyspace = KeyspaceNumber(u16_at(bytes, 26));
-        if matches!(kind, Kind::Entry | Kind::State) && keyspace != KeyspaceNumber::DEFAULT {
+        if matches!(kind, Kind::Entry | Kind::State | Kind::Dictionary)
+            && keyspace != KeyspaceNumber::DEFAULT
+        {
             return Err(Malformed::Field("keyspace"));
         }
-        let value_length = u32_at(bytes, 16) as usize;
+        let (mut value_length, mut stored_length) = (u32_at(bytes, 16), u32_at(bytes, 16));
         let is_valid = match kind {
             Kind::Remove => value_length == 0,
-            Kind::Deadline => value_length == ValuePlace::LENGTH,
-            Kind::Set | Kind::Entry | Kind::State => value_length <= MAX_VALUE_LENGTH,
+            Kind::Deadline => value_length as usize == ValuePlace::LENGTH,
+            Kind::Set if flags & FLAG_COMPRESSED != 0 => {
+                (value_length, stored_length) = (value_length >> 16, stored_length & 0xffff);
+                stored_length < value_length
+            }
+            _ => value_length as usize <= MAX_VALUE_LENGTH,
         };
         if !is_valid {
             return Err(Malformed::Field("value length"));
@@ -292,6 +334,7 @@ impl Header {
             unsynced: u32_at(bytes, 4),
             sequence: Sequence(u64_at(bytes, 8)),
             value_length,
+            stored_length,
             key_length: usize::from(u16_at(bytes, 20)) + 1,
             shard: ShardId(u16_at(bytes, 22)),
             keyspace,
@@ -302,7 +345,7 @@ impl Header {
 
     /// Length of the whole record in bytes.
     pub fn record_length(&self) -> u64 {
-        align((self.key_start() + self.key_length + self.value_length) as u64)
+        align((self.key_start() + self.key_length + self.stored_length as usize) as u64)
     }
 
     pub fn kind(&self) -> Kind {
@@ -314,8 +357,13 @@ impl Header {
         self.keyspace
     }
 
+    /// The length of the value when it is not compressed.
     pub fn value_length(&self) -> usize {
-        self.value_length
+        self.value_length as usize
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        self.flags & FLAG_COMPRESSED != 0
     }
 
     /// The tag of the value. Not checked by the checksum, as the next one.
@@ -354,10 +402,10 @@ impl Header {
     }
 
     /// The record in `bytes`, which has exactly its length. Does not check the checksum.
-    pub fn view<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
+    pub fn view<'a>(&self, bytes: &'a [u8]) -> Stored<'a> {
         let (sequence, expires_at) = self.sequence_and_expiry(bytes);
         let value_start = self.key_range().end;
-        Record {
+        Stored(Record {
             kind: self.kind,
             batch: if self.flags & FLAG_MORE != 0 { Batch::Continues } else { Batch::Ends },
             shard: self.shard,
@@ -366,11 +414,11 @@ impl Header {
             expires_at,
             tag: self.tag(),
             key: &bytes[self.key_range()],
-            value: &bytes[value_start..value_start + self.value_length],
-        }
+            value: &bytes[value_start..value_start + self.stored_length as usize],
+        })
     }
 
-    /// Replaces key and value in a corrupt record. `None` unless the checksum then matches, which
+    /// Replaces key and stored value in a corrupt record. `None` unless the checksum then matches, which
     /// proves that this was the original content.
     pub fn restored(
         &self,
@@ -379,7 +427,7 @@ impl Header {
         salt: Salt,
         offset: u64,
     ) -> Option<Vec<u8>> {
-        if (self.key_length, self.value_length) != (key.len(), value.len()) {
+        if (self.key_length, self.stored_length as usize) != (key.len(), value.len()) {
             return None;
         }
         let (key_range, value_start) = (self.key_range(), self.key_range().end);
@@ -401,7 +449,7 @@ impl Header {
         bytes: &'a [u8],
         salt: Salt,
         offset: u64,
-    ) -> Result<Record<'a>, Malformed> {
+    ) -> Result<Stored<'a>, Malformed> {
         let bytes = bytes.get(..self.record_length() as usize).ok_or(Malformed::Short)?;
         if salt.checksum(offset, &bytes[4..]) != self.checksum {
             return Err(Malformed::Checksum);
@@ -410,14 +458,15 @@ impl Header {
     }
 }
 
-/// Decodes and checks the record at the start of `bytes`, which are at `offset` of a segment.
+/// Decodes and checks the record at the start of `bytes`, which are at `offset` of a segment. A
+/// compressed value stays so.
 ///
 /// # Errors
 /// Why the bytes are not a record.
 #[cfg(any(test, feature = "simulation"))]
 pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<(Header, Record<'_>), Malformed> {
     let header = Header::decode(bytes)?;
-    let record = header.check(bytes, salt, offset)?;
+    let record = header.check(bytes, salt, offset)?.without_decompression();
     Ok((header, record))
 }
 

@@ -7,7 +7,7 @@ use aryavarth_topology::CLUSTERED_DATABASES;
 
 use super::error::{Place, Problem};
 use super::table::Config;
-use super::types::{ClientCertificates, SavePoints, Switch};
+use super::types::{ClientCertificates, Compression, SavePoints, Switch};
 
 /// How long changes are kept for backups, unless `changes-keep` is set.
 const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
@@ -166,5 +166,10 @@ impl Config {
             .compaction_trigger(self.compaction_trigger)
             .compaction_budget(self.compaction_budget.0)
             .checkpoint_interval(self.checkpoint_interval.0)
+            .compression(match self.compression {
+                Compression::Auto => aryavarth::Compression::Auto,
+                Compression::Always => aryavarth::Compression::Always,
+                Compression::Never => aryavarth::Compression::Never,
+            })
     }
 }

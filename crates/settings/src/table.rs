@@ -17,11 +17,11 @@ use super::kind::Kind;
 use super::redis::RedisOptions;
 use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
-    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
-    EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName,
-    Microseconds, Milliseconds, OnCorruption, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
-    ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret, Share, Source, Span, Switch,
-    TlsVersion, UserLine,
+    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, Compression,
+    ConsoleReach, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel,
+    MasterName, Microseconds, Milliseconds, OnCorruption, OutputLimits, Percentiles, RdbFormat,
+    RdbName, Reads, ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret, Share,
+    Source, Span, Switch, TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -126,6 +126,9 @@ settings! {
         /// Maximum rate at which compaction reads and writes, in total
         "compaction-budget" compaction_budget: Bytes =
             Bytes(128 << 20), [64 << 10, i64::MAX] "a second", Restart;
+        /// When compaction compresses values: auto (while the data is larger than the memory), always,
+        /// never; earlier releases cannot open a store that had compressed values
+        "compression" compression: Compression = Compression::Auto, Restart;
         /// Amount of written data after which a checkpoint of the index is saved; smaller values
         /// speed up the next start; 128mb in a cluster, where other nodes serve meanwhile
         "checkpoint-interval" checkpoint_interval: Bytes =

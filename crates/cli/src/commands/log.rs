@@ -43,7 +43,7 @@ enum Shown<'a> {
     Replicated(JsonReplicated),
 }
 
-/// A record of a replicated log that belongs to no key.
+/// A record that belongs to no key. Most are of a replicated log.
 #[derive(Serialize)]
 struct JsonReplicated {
     cmd: &'static str,
@@ -71,6 +71,7 @@ impl JsonReplicated {
                 let index = |id: &Option<EntryId>| id.map(|id| id.index);
                 (cmd, Some(*shard), None, index(committed), index(purged))
             }
+            LogOperation::Dictionary => ("Dictionary", None, None, None, None),
             _ => ("Unclear", None, None, None, None),
         };
         JsonReplicated {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Compactor, Effort};
+use crate::compression::Dictionary;
 use crate::ids::{SegmentId, Sequence};
 use crate::log::{Segment, Segments};
 use crate::manifest::Role;
@@ -31,12 +32,13 @@ pub(super) struct Victim {
 }
 
 /// Where the copied records may go.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Output {
     Any,
     /// Only to a newer segment. The victim is rewritten so that tombstones in other segments can be
     /// dropped.
     Younger,
+    /// Only to a segment with a dictionary, preferably this one.
+    Compressed(Arc<Dictionary>),
 }
 
 /// All segments, and how much a rewrite of each would free.
@@ -85,7 +87,13 @@ impl Survey {
         let droppable =
             usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_floor(segment);
         let tombstones = if droppable { usage.tombstones } else { 0 };
-        (usage.stale + tombstones).min(segment.records_length())
+        let garbage = usage.stale + tombstones;
+        // The dictionary is needed as long as another record is.
+        if garbage >= segment.end().saturating_sub(segment.data_start()) {
+            segment.records_length()
+        } else {
+            garbage
+        }
     }
 
     /// The same in thousandths of its records.
@@ -156,7 +164,7 @@ impl Survey {
             return oldest;
         }
         oldest.or_else(|| {
-            let small = compactor.options.segment_size / 4;
+            let small = small(&compactor.options);
             let is_small = |s: &&Arc<Segment>| s.records_length() < small && Some(s.id) != output;
             let small: Vec<_> = self.all.iter().filter(eligible).filter(is_small).collect();
             (small.len() > SMALL_SEGMENTS).then(|| anywhere(small[0]))
@@ -182,6 +190,11 @@ impl Survey {
         let hides = |s: &&Arc<Segment>| s.id != oldest.id && s.usage().tombstones > 0;
         self.all.iter().any(|s| hides(&s)).then(|| Arc::clone(oldest))
     }
+}
+
+/// A segment with fewer bytes of records is small.
+pub(super) fn small(options: &Options) -> u64 {
+    options.segment_size / 4
 }
 
 /// Whether nothing needs the segment to stay as it is. `now` is the time of the monotonic clock.

@@ -99,7 +99,8 @@ pub(super) fn fate(
     floor: Sequence,
 ) -> Result<Fate> {
     // Segments with entries that are still needed are not rewritten. Newer states exist elsewhere.
-    if matches!(record.kind, Kind::Entry | Kind::State) {
+    // The output has its own dictionary.
+    if matches!(record.kind, Kind::Entry | Kind::State | Kind::Dictionary) {
         return Ok(Fate::Drop);
     }
     let (hash, guard) = (contents.hash(record.key), pin());

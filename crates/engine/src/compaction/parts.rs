@@ -22,6 +22,7 @@ use std::ops::Range;
 
 use super::Compactor;
 use super::choose::{Output, Survey, Victim};
+use super::compressor::OpenOutput;
 use super::fate::{Origins, can_discard};
 use super::survivors::{Decision, STEP_BYTES, Survivors};
 use crate::error::{Error, Result};
@@ -52,7 +53,9 @@ impl Survivors {
         if !compactor.segments.may_truncate(victim) {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
-        if *output == Output::Younger {
+        let open = self.output.as_ref().map(|open| &*open.segment);
+        let open = self.compressor.prepare_without_growth(victim, open);
+        if matches!(output, Output::Younger) || open == OpenOutput::End {
             self.end_output(&compactor.segments)?;
         }
         self.claim = Claim::Compaction;
@@ -92,7 +95,8 @@ impl Survivors {
         }
         self.missed = false;
         let file = victim.file();
-        let mut scanner = Scanner::new(victim, &*file, part.start, part.end);
+        let mut scanner =
+            Scanner::new(victim, &*file, part.start.max(victim.data_start()), part.end);
         let mut origins = Origins::default();
         let mut copied = 0;
         loop {
@@ -136,7 +140,7 @@ fn space_for_a_part(compactor: &Compactor) -> u64 {
 fn places_to_cut(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
     let floor: Sequence = Survey::of(&compactor.segments).oldest_birth();
     let file = victim.file();
-    let mut scanner = Scanner::new(victim, &*file, HEADER_LENGTH, victim.end());
+    let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
     let (mut places, distance) = (vec![HEADER_LENGTH], victim.end() / PLACES);
     // The kind of the first record in the current batch.
     let mut first = None;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::choose::{Output, Survey, Victim};
+use super::compressor::OpenOutput;
 use super::deferred::Deferred;
 use super::fate::{Fate, Origins, can_discard};
 use super::survivors::{Decision, STEP_BYTES, Survivors};
-use super::{Compacted, Compactor, Effort};
+use super::{Compacted, Compactor, Effort, shrink};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
-use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::throttle::Throttle;
@@ -81,10 +81,17 @@ impl Survivors {
         effort: Effort,
     ) -> Result<Option<u64>> {
         let floor = Survey::of(&compactor.segments).tombstone_floor(victim);
-        if *output == Output::Younger {
+        let mut throttle = compactor.throttle(effort);
+        let mut suited = None;
+        if let Output::Compressed(dictionary) = output {
+            suited = Some(Arc::clone(dictionary));
+            throttle = throttle.yielding(shrink::yielding(effort));
+        }
+        let open = self.output.as_ref().map(|open| &*open.segment);
+        let open = self.compressor.prepare(compactor, (victim, suited), open)?;
+        if matches!(output, Output::Younger) || open == OpenOutput::End {
             self.end_output(&compactor.segments)?;
         }
-        let throttle = compactor.throttle(effort);
         let deferred = Deferred::new(compactor);
         Rewrite { survivors: self, compactor, victim, floor, effort, throttle, copied: 0 }
             .run(deferred)
@@ -114,7 +121,7 @@ impl Rewrite<'_> {
     fn run(mut self, mut deferred: Deferred) -> Result<Option<u64>> {
         let Rewrite { compactor, victim, floor, .. } = self;
         let file = victim.file();
-        let mut scanner = Scanner::new(victim, &*file, HEADER_LENGTH, victim.end());
+        let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
         let mut origins = Origins::default();
         loop {
             match scanner.step()? {

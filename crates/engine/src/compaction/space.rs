@@ -100,6 +100,12 @@ impl Compactor {
         }
     }
 
+    /// Whether there is ample space for a rewrite that is not needed to free any.
+    pub(super) fn has_space_to_copy(&self, segment: &Segment) -> bool {
+        let free = self.segments.disk.free_space(self.segments.names.folder());
+        !self.lacks_space() && free.is_ok_and(|free| free / 2 >= segment.end())
+    }
+
     fn rewrite_until(&self, effort: Effort, is_done: &impl Fn() -> bool) -> Result<Pass> {
         let newest = self.segments.all().last().map(|segment| segment.id);
         let mut too_large = Vec::new();

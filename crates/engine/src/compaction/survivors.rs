@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Compactor;
+use super::compressor::Compressor;
 use super::fate::{Fate, Origin, fate};
 use crate::error::{Error, Result, unless_full};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence, ValueTag};
@@ -12,9 +13,9 @@ use crate::log::append::Active;
 use crate::log::reserve::Claim;
 use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, Segments};
-use crate::manifest::Role;
+use crate::manifest::{Records, Role};
 use crate::reclaim::pin;
-use crate::record::{Batch, Header, Kind, Record, encode, encoded_length};
+use crate::record::{Batch, Header, Kind, Record, encode_as, encoded_length};
 use crate::replicated::LockedLogs;
 use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
@@ -39,6 +40,7 @@ pub struct Survivors {
     /// Whether a key got another record while its value was copied with the deadline of the
     /// previous one. The new record may refer to the same value.
     pub(super) missed: bool,
+    pub(super) compressor: Compressor,
 }
 
 impl Default for Survivors {
@@ -50,6 +52,7 @@ impl Default for Survivors {
             scratch: Vec::new(),
             moves: Vec::new(),
             missed: false,
+            compressor: Compressor::default(),
         }
     }
 }
@@ -132,12 +135,14 @@ impl Survivors {
             },
             _ => Record { batch: Batch::Ends, ..*record },
         };
-        let length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
-        self.make_room(compactor, length, born)?;
-        let output = self.output.as_ref().expect("room was made");
-        let offset = output.offset + self.scratch.len() as u64;
-        let (salt, synced) = (output.segment.salt, output.segment.synced());
-        encode(&mut self.scratch, &record, salt, offset, synced.min(offset));
+        let (offset, length) = match self.encode(compactor, &record) {
+            Some(placed) => placed,
+            None => {
+                self.next_output(compactor, &record, born)?;
+                self.encode(compactor, &record).expect("the new output has room")
+            }
+        };
+        let output = self.output.as_ref().expect("it has the record");
         let (hash, kind) = (compactor.contents.hash(record.key), record.kind);
         let expires = record.expires_at.is_some();
         if kind == Kind::Deadline {
@@ -158,22 +163,51 @@ impl Survivors {
         Ok(length)
     }
 
-    fn make_room(&mut self, compactor: &Compactor, length: u64, born: Sequence) -> Result<()> {
-        if let Some(output) = &self.output {
-            let end = output.offset + self.scratch.len() as u64;
-            let is_used = end > HEADER_LENGTH;
-            let most = if is_used { MAX_SEGMENT_SIZE } else { u64::MAX };
-            if end + length > output.segment.capacity.min(most) {
-                self.flush(compactor)?;
-                self.end_output(&compactor.segments)?;
-            }
+    /// Adds a record to the step, and returns its offset and length. `None` if there is no output
+    /// with room for it.
+    fn encode(&mut self, compactor: &Compactor, record: &Record<'_>) -> Option<(u64, u64)> {
+        let Active { segment, offset: written, .. } = self.output.as_ref()?;
+        let dictionary = segment.dictionary.get();
+        let compressed = self.compressor.compress(&compactor.contents, dictionary, record);
+        let value = compressed.unwrap_or(record.value);
+        let length = encoded_length(record.key.len(), value.len(), record.expires_at);
+        let mut offset = written + self.scratch.len() as u64;
+        let is_first = offset == HEADER_LENGTH;
+        let due = dictionary.filter(|_| is_first);
+        offset += due.map_or(0, |dictionary| dictionary.stored_length());
+        let most = if is_first { u64::MAX } else { MAX_SEGMENT_SIZE };
+        if offset + length > segment.capacity.min(most) {
+            return None;
         }
-        if self.output.is_none() {
-            let capacity = compactor.options.segment_size.max(HEADER_LENGTH + length);
-            let segment = compactor.segments.create(Role::Survivors, capacity, born, self.claim)?;
-            segment.set_applied(HEADER_LENGTH);
-            self.output = Some(Active::new(segment));
+        if let Some(dictionary) = due {
+            self.scratch.extend(dictionary.encode(segment.salt));
         }
+        let synced = segment.synced().min(offset);
+        encode_as(&mut self.scratch, (record, compressed), segment.salt, offset, synced);
+        Some((offset, length))
+    }
+
+    /// Ends the output, and creates one with room for `record`.
+    fn next_output(
+        &mut self,
+        compactor: &Compactor,
+        record: &Record<'_>,
+        born: Sequence,
+    ) -> Result<()> {
+        self.flush(compactor)?;
+        self.end_output(&compactor.segments)?;
+        let mut length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
+        if let Some(dictionary) = &self.compressor.next {
+            compactor.segments.allow(Records::WithCompression)?;
+            length += dictionary.stored_length();
+        }
+        let capacity = compactor.options.segment_size.max(HEADER_LENGTH + length);
+        let segment = compactor.segments.create(Role::Survivors, capacity, born, self.claim)?;
+        if let Some(dictionary) = &self.compressor.next {
+            segment.dictionary.get_or_init(|| Arc::clone(dictionary));
+        }
+        segment.set_applied(HEADER_LENGTH);
+        self.output = Some(Active::new(segment));
         Ok(())
     }
 
@@ -334,7 +368,7 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
                 all_merged &= entry.newer.is_none();
             }
             Kind::Remove => output.segment.add_tombstone(entry.length, entry.sequence),
-            Kind::Entry | Kind::State => unreachable!("these are never kept"),
+            Kind::Entry | Kind::State | Kind::Dictionary => unreachable!("these are never kept"),
         }
     }
     all_merged

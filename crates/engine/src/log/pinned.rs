@@ -22,7 +22,8 @@ pub struct PinnedBytes {
 
 impl PinnedBytes {
     /// Borrows `value`, which was just read from the record at `offset`. The caller has been pinned
-    /// since it found the record. `None` if a copy is better, or if the file is not mapped.
+    /// since it found the record. `None` if a copy is better, if the value is compressed, or if
+    /// the file is not mapped.
     pub fn new(
         segment: &Arc<Segment>,
         guard: &Guard,
@@ -32,7 +33,8 @@ impl PinnedBytes {
         if value.len() < LONG_VALUE {
             return None;
         }
-        let start = offset + segment.header(guard, offset).ok()?.key_range().end as u64;
+        let header = segment.header(guard, offset).ok().filter(|it| !it.is_compressed())?;
+        let start = offset + header.key_range().end as u64;
         let (segment, file) = (Arc::clone(segment), segment.file());
         segment.pin();
         let pinned = PinnedBytes { segment, file, offset: start, length: value.len() };

@@ -56,6 +56,9 @@ pub struct Scanner<'a> {
     /// The sequences that records after an invalid place can have, if known.
     plausible: Option<RangeInclusive<Sequence>>,
     on_unreadable: OnUnreadable,
+    decompresses: bool,
+    /// The last value that was decompressed.
+    value: Vec<u8>,
 }
 
 /// What to do with a part of the file that the device cannot read.
@@ -82,12 +85,19 @@ impl<'a> Scanner<'a> {
             proven: 0,
             plausible: None,
             on_unreadable: OnUnreadable::Fail,
+            decompresses: true,
+            value: Vec::new(),
         }
     }
 
     /// From now on, treats data that the device cannot read as an invalid place.
     pub fn skip_unreadable(&mut self) {
         self.on_unreadable = OnUnreadable::Skip(None);
+    }
+
+    /// From now on, leaves compressed values as they are stored. For scans that use no value of a set.
+    pub fn skip_decompression(&mut self) {
+        self.decompresses = false;
     }
 
     /// The error of the last unreadable place. Returned once.
@@ -151,10 +161,18 @@ impl<'a> Scanner<'a> {
         if let Err(why) = header.check(self.bytes(offset, length as usize)?, salt, offset) {
             return Ok(Step::Bad(why));
         }
+        let stored =
+            header.view(&self.window[(offset - self.window_start) as usize..][..length as usize]);
+        let dictionary = || self.segment.dictionary.get().map(|it| &**it);
+        let record = match self.decompresses {
+            false => stored.without_decompression(),
+            true => match stored.plain(&header, dictionary, &mut self.value) {
+                Ok(record) => record,
+                Err(why) => return Ok(Step::Bad(why)),
+            },
+        };
         self.offset += length;
         self.proven = self.proven.max(header.synced_to(offset));
-        let bytes = self.bytes(offset, length as usize)?;
-        let record = header.view(bytes);
         Ok(Step::Record { offset, length, record })
     }
 
@@ -190,7 +208,11 @@ impl<'a> Scanner<'a> {
                 let salt = self.segment.salt;
                 if header.check(self.bytes(at, size as usize)?, salt, at).is_ok() {
                     let synced_to = header.synced_to(at);
-                    if wanted(at, synced_to) {
+                    // Without a dictionary, all compressed records are one corrupt place.
+                    let is_lost = header.is_compressed()
+                        && self.decompresses
+                        && self.segment.dictionary.get().is_none();
+                    if !is_lost && wanted(at, synced_to) {
                         return Ok(Beyond::Record { offset: at, synced_to });
                     }
                     length = size;

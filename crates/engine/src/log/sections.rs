@@ -99,6 +99,7 @@ impl Listing {
         let (file, until) = (segment.file(), self.end.saturating_add(bytes));
         let mut scanner = Scanner::new(segment, &*file, self.end, end);
         scanner.skip_unreadable();
+        scanner.skip_decompression();
         while self.end < until {
             let section = match scanner.step()? {
                 Step::End => break,

@@ -19,6 +19,7 @@ use std::time::Duration;
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
 pub use self::mapped::{GROUP, MappedRecords};
 pub use self::read::Found;
+use crate::compression::Dictionary;
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::fence::Fence;
@@ -45,6 +46,10 @@ pub struct Segment {
     /// Until when the change stream needs the sealed segment, by the monotonic clock.
     pub kept_until: OnceLock<Duration>,
     pub sections: SectionIndex,
+    /// Set before a compressed record can be read.
+    pub dictionary: OnceLock<Arc<Dictionary>>,
+    /// Whether a sample has shown that compression would save too little.
+    pub is_incompressible: AtomicBool,
     file: Published<Arc<dyn DiskFile>>,
     /// Shared by all segments of the store.
     memory: Arc<MemoryBudget>,
@@ -115,6 +120,8 @@ impl Segment {
             capacity,
             kept_until: OnceLock::new(),
             sections: SectionIndex::default(),
+            dictionary: OnceLock::new(),
+            is_incompressible: AtomicBool::new(false),
             file: Published::new(file),
             memory: Arc::clone(memory),
             syncing: Mutex::default(),
@@ -407,6 +414,12 @@ impl Segment {
     /// Total length of the records in bytes.
     pub fn records_length(&self) -> u64 {
         self.end() - HEADER_LENGTH
+    }
+
+    /// The offset of the first record after the dictionary.
+    pub fn data_start(&self) -> u64 {
+        let dictionary = self.dictionary.get().map_or(0, |it| it.stored_length());
+        (HEADER_LENGTH + dictionary).min(self.end())
     }
 
     /// The location of the record at `offset`.

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoint, SegmentRecord};
 use crate::clock::ClockRecord;
 use crate::compaction::Progress;
+use crate::compression::{self, Dictionary};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence};
 use crate::index::KeyHash;
@@ -148,6 +149,9 @@ pub fn recover_with(
         Some(manifest) => manifest,
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
     };
+    if manifest.records >= Records::WithCompression {
+        compression::require("a store with compressed values")?;
+    }
     if manifest.origin == Origin::Kvs1Converting {
         // The conversion was not finished and starts again.
         manifest.segments.clear();
@@ -287,6 +291,7 @@ impl Recovery<'_> {
     }
 
     fn adopt(&mut self, manifest: &Manifest) -> Result<()> {
+        let mut dictionaries = HashMap::new();
         for entry in &manifest.segments {
             let mut entry = *entry;
             if entry.state == State::Sealed {
@@ -305,6 +310,13 @@ impl Recovery<'_> {
                 check_header(&header, &segment.path, self.segments.store, &entry)
             });
             if let Err(error) = checked {
+                self.note_corruption(error)?;
+            }
+            if manifest.records >= Records::WithCompression
+                && entry.role == Role::Survivors
+                && let Some(segment) = self.segments.by_id(entry.id)
+                && let Err(error) = Dictionary::load(&segment, &mut dictionaries)
+            {
                 self.note_corruption(error)?;
             }
         }

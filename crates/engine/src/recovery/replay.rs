@@ -120,6 +120,7 @@ impl Recovery<'_> {
         if self.on_corruption == OnCorruption::Skip {
             scanner.skip_unreadable();
         }
+        scanner.skip_decompression();
         let mut tracker = BatchTracker::new(from);
         let mut batch = Vec::new();
         let mut ending = Ending::Whole;

@@ -301,7 +301,7 @@ impl Replaced {
         let new = match change.kind {
             Kind::Set | Kind::Deadline => Some(change.location),
             Kind::Remove => None,
-            Kind::Entry | Kind::State => unreachable!("these are of no key"),
+            Kind::Entry | Kind::State | Kind::Dictionary => unreachable!("these are of no key"),
         };
         (old.map(|(old, _)| old), new)
     }

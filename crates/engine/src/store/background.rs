@@ -232,9 +232,11 @@ impl Work {
                 false => compacted.is_ok_and(|done| done.segments > 0),
             };
             if !has_more || core.signals.is_stopping() {
-                return;
+                break;
             }
         }
+        // One segment in each round, so that other work never waits for a whole pass.
+        let _ = core.compactor.shrink_one(effort);
     }
 
     /// Returns the memory of replaced tables and removed chunks to the operating system, if the

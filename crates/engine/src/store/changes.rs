@@ -186,7 +186,7 @@ fn change_of(store: &KvStore, record: &Record<'_>) -> Option<Change> {
         Kind::Set => ChangeKind::Set { value: record.value.to_vec(), tag: record.tag, expires_at },
         Kind::Deadline => ChangeKind::Deadline(expires_at),
         Kind::Remove => ChangeKind::Remove,
-        Kind::Entry | Kind::State => return None,
+        Kind::Entry | Kind::State | Kind::Dictionary => return None,
     };
     let (sequence, keyspace, key) = (record.sequence, record.keyspace, record.key.to_vec());
     Some(Change { sequence, keyspace, key, kind, ends_batch: record.batch == Batch::Ends })

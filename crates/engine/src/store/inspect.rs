@@ -78,6 +78,8 @@ pub enum LogOperation {
         /// First and last sequences of truncated records that may still be in the log.
         dead: Vec<(Sequence, Sequence)>,
     },
+    /// A copy of the dictionary for the compressed values of its segment.
+    Dictionary,
     /// A malformed record of a replicated log.
     Unclear {
         /// Description of the error.
@@ -93,6 +95,7 @@ impl LogOperation {
                 return LogOperation::Set { key, value };
             }
             Kind::Remove => return LogOperation::Remove { key: record.key.to_vec() },
+            Kind::Dictionary => return LogOperation::Dictionary,
             Kind::Deadline => ValuePlace::of(record)
                 .ok_or("the place of its value is missing")
                 .map(|ValuePlace { segment, offset, .. }| LogOperation::Deadline {

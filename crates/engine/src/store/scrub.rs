@@ -54,7 +54,8 @@ pub enum CorruptContent {
     /// Nothing that any key needs. [`KvStore::quarantine`](crate::KvStore::quarantine) makes the
     /// next opening skip it.
     Unused,
-    /// The header of a segment, which is needed to open the store. It was restored from known data.
+    /// The header of a segment, which is needed to open the store, or a copy of its dictionary. It was
+    /// restored from known data.
     SegmentHeader,
 }
 
@@ -186,10 +187,11 @@ impl Scrubber<'_> {
     ) -> Result<u64> {
         let segment = self.segment;
         let file = segment.file();
-        if from == HEADER_LENGTH
-            && let Some(error) = self.restore_header()?
-        {
-            found(CorruptPlace { error, content: CorruptContent::SegmentHeader });
+        if from == HEADER_LENGTH {
+            for error in [self.restore_header()?, self.restore_dictionary()?].into_iter().flatten()
+            {
+                found(CorruptPlace { error, content: CorruptContent::SegmentHeader });
+            }
         }
         let mut scanner = Scanner::new(segment, &*file, from, end);
         while scanner.offset() < until {
@@ -240,6 +242,10 @@ impl Scrubber<'_> {
             return Ok(Repaired::No);
         };
         let bytes = read(header.record_length())?;
+        // Another release of zstd may give other bytes. Then the checksum does not match.
+        let dictionary = segment.dictionary.get().filter(|_| header.is_compressed());
+        let mut encoder = dictionary.and_then(|dictionary| dictionary.encoder());
+        let value = encoder.as_mut().and_then(|encoder| encoder.compress(value)).unwrap_or(value);
         let Some(restored) = header.restored(bytes, (key, value), segment.salt, offset) else {
             return Ok(Repaired::No);
         };
@@ -260,6 +266,26 @@ impl Scrubber<'_> {
             encode_header(self.contents.segments.store, segment.id, segment.born, segment.role);
         self.rewrite(0, &header)?;
         Ok(Some(error))
+    }
+
+    /// Restores the copies of the dictionary from memory, if one is corrupt.
+    fn restore_dictionary(&self) -> Result<Option<Error>> {
+        let segment = self.segment;
+        let Some(dictionary) = segment.dictionary.get() else { return Ok(None) };
+        let length = (segment.data_start() - HEADER_LENGTH) as usize;
+        let read = segment.file().read_copy(HEADER_LENGTH, length);
+        let found = read.map_err(|error| Error::io("read", &segment.path, error))?;
+        let right = dictionary.encode(segment.salt);
+        let differs = |at: &usize| found[*at] != right[*at];
+        let (Some(first), Some(last)) = ((0..length).find(differs), (0..length).rfind(differs))
+        else {
+            return Ok(None);
+        };
+        // The intact copy is not written, so that a power failure cannot tear it.
+        self.rewrite(HEADER_LENGTH + first as u64, &right[first..=last])?;
+        segment.resume_compaction();
+        let detail = "a copy of the dictionary has changed";
+        Ok(Some(Error::corrupt(&segment.path, HEADER_LENGTH + first as u64, detail)))
     }
 
     /// Overwrites part of a segment and syncs it.

@@ -18,6 +18,8 @@ pub struct Stats {
     pub stale_bytes: u64,
     /// All records.
     pub log_bytes: u64,
+    /// The records of the segments with compressed values. Part of `log_bytes`.
+    pub compressed_bytes: u64,
     /// Number of segments.
     pub segments: u64,
     /// Number of segments that compaction ignores because they are corrupt or unreadable.
@@ -64,6 +66,7 @@ impl Stats {
             live_bytes: log_bytes.saturating_sub(stale_bytes),
             stale_bytes,
             log_bytes,
+            compressed_bytes: sum(|s| s.dictionary.get().map_or(0, |_| s.records_length())),
             segments: segments.len() as u64,
             quarantined_segments: quarantined.count() as u64,
             index_bytes: core.contents.keyspaces.index_bytes(),

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Durability, Options};
+use aryavarth::{Compression, Durability, Options};
 
 pub use self::store::KvStore;
 
@@ -33,9 +33,15 @@ pub fn folder() -> PathBuf {
     Path::new(STORE).join("segments")
 }
 
-/// The options of all tests: small segments, no threads.
+/// Small segments, no threads. With `ARYAVARTH_COMPRESSION=always`, compaction compresses values.
+pub fn tiny() -> Options {
+    let is_on = std::env::var_os("ARYAVARTH_COMPRESSION").is_some_and(|value| value == "always");
+    Options::tiny().compression(if is_on { Compression::Always } else { Compression::Auto })
+}
+
+/// The options of all tests.
 pub fn options(disk: &SimDisk, durability: Durability) -> Options {
-    Options::tiny().durability(durability).disk(Arc::new(disk.clone()))
+    tiny().durability(durability).disk(Arc::new(disk.clone()))
 }
 
 /// Whether the long version of the tests was asked for.

@@ -10,7 +10,7 @@ use aryavarth::{
     Durability, Error, Fullness, KvStore, Maintenance, Options, WriteBatch, verify_directory,
 };
 
-use crate::common::{Context, STORE, folder};
+use crate::common::{Context, STORE, folder, tiny};
 
 /// A store on a disk of its own.
 struct Bench {
@@ -83,7 +83,7 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
             for length in [0, 30, 900, 20_000] {
                 let _context =
                     Context(|| format!("{durability:?}, {segment_size}, values of {length}"));
-                let options = Options::tiny().segment_size(segment_size).durability(durability);
+                let options = tiny().segment_size(segment_size).durability(durability);
                 let mut bench = Bench::new(400_000, options);
                 let first = bench.fill(length);
                 assert!(first * (length + 40) > 200_000, "only {first} keys fit");
@@ -110,7 +110,7 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
 
 #[test]
 fn all_keys_of_a_full_store_are_removed_in_batches() {
-    let bench = Bench::new(400_000, Options::tiny().segment_size(64 << 10));
+    let bench = Bench::new(400_000, tiny().segment_size(64 << 10));
     let count = bench.fill(100);
     for numbers in shuffled(count).chunks(50) {
         let mut batch = WriteBatch::new();
@@ -126,7 +126,7 @@ const BATCH: usize = 150;
 /// A full store of batches that are much larger than the reserve, with every other key removed.
 /// Returns how many keys are left.
 fn full_of_large_batches() -> (Bench, usize) {
-    let bench = Bench::new(400_000, Options::tiny().segment_size(4 << 20));
+    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
     let mut count = 0;
     loop {
         let mut batch = WriteBatch::new();
@@ -196,7 +196,7 @@ fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
 /// The value is larger than all space that is left, so what is stale before it cannot be freed.
 #[test]
 fn compaction_that_finds_no_space_leaves_no_segment_behind() {
-    let mut bench = Bench::new(1 << 20, Options::tiny().segment_size(4 << 20));
+    let mut bench = Bench::new(1 << 20, tiny().segment_size(4 << 20));
     bench.store.set("small", [b'x'; 5000]).unwrap();
     bench.store.set("large", vec![b'x'; 700_000]).unwrap();
     bench.store.set("small", [b'y'; 1000]).unwrap();
@@ -216,7 +216,7 @@ fn compaction_that_finds_no_space_leaves_no_segment_behind() {
 fn a_store_that_an_older_release_has_filled_is_emptied() {
     for segment_size in [4 << 10, 64 << 10, 4 << 20] {
         let _context = Context(|| format!("segments of {segment_size}"));
-        let mut bench = Bench::new(1 << 30, Options::tiny().segment_size(segment_size));
+        let mut bench = Bench::new(1 << 30, tiny().segment_size(segment_size));
         (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
         bench.store.clone().close().unwrap();
         bench.disk.delete(&folder().join("reserve"));
@@ -232,7 +232,7 @@ fn a_store_that_an_older_release_has_filled_is_emptied() {
 
 #[test]
 fn a_disk_that_another_program_fills_takes_removes_all_the_same() {
-    let mut bench = Bench::new(1 << 30, Options::tiny());
+    let mut bench = Bench::new(1 << 30, tiny());
     (0..300).for_each(|number| bench.store.set(key(number), [b'x'; 300]).unwrap());
     bench.disk.fill();
     assert!(matches!(bench.store.set("more", [b'x'; 9000]), Err(Error::DiskFull { .. })));
@@ -244,7 +244,7 @@ fn a_disk_that_another_program_fills_takes_removes_all_the_same() {
 
 #[test]
 fn compaction_in_the_background_makes_space_by_itself() {
-    let options = Options::tiny().maintenance(Maintenance::Background).segment_size(64 << 10);
+    let options = tiny().maintenance(Maintenance::Background).segment_size(64 << 10);
     let bench = Bench::new(2_000_000, options);
     let count = bench.fill(300);
     assert_eq!(bench.store.space().unwrap().fullness, Fullness::Full);
@@ -271,7 +271,7 @@ fn compaction_in_the_background_makes_space_by_itself() {
 /// Its files are those of the store. Where compaction cut one, the backup would lose what it holds.
 #[test]
 fn a_backup_on_the_same_disk_stays_whole() {
-    let bench = Bench::new(400_000, Options::tiny().segment_size(4 << 20));
+    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
     (0..100).for_each(|number| bench.store.set(key(number), [b'x'; 1000]).unwrap());
     bench.store.backup("/backup").unwrap();
     let count = bench.fill(1000);

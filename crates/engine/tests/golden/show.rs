@@ -48,6 +48,7 @@ pub fn record(record: &LogRecord) -> String {
             let (purged, committed, vote) = (id(purged), id(committed), text(vote));
             format!("state {shard}{gone} vote {vote} purged {purged} committed {committed}{dead}")
         }
+        LogOperation::Dictionary => "dictionary".to_owned(),
         LogOperation::Unclear { detail } => format!("unclear: {detail}"),
     };
     let expiry = record.expires_at.map_or_else(String::new, |at| format!(" until {}", at.0));

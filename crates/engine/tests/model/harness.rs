@@ -7,8 +7,8 @@ use std::time::Duration;
 use aryavarth::disk::sim::{CrashPlan, Reads, SimDisk};
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{
-    Durability, Entry, Error, Expected, Keyspace, KvStore, Maintenance, Options, Result,
-    SetOptions, SetOutcome, UnixMillis, WriteBatch,
+    Compression, Durability, Entry, Error, Expected, Keyspace, KvStore, Maintenance, Options,
+    Result, SetOptions, SetOutcome, UnixMillis, WriteBatch,
 };
 
 use crate::operation::{
@@ -26,6 +26,7 @@ pub struct Setup {
     pub segment_size: u64,
     /// If it is limited, all pages are evicted before each operation.
     pub memory_budget: u64,
+    pub compression: Compression,
 }
 
 /// What the store runs on.
@@ -505,6 +506,7 @@ fn open(machine: &Machine, setup: Setup, directory: &Path) -> KvStore {
         .maintenance(setup.maintenance)
         .segment_size(setup.segment_size)
         .memory_budget(setup.memory_budget)
+        .compression(setup.compression)
         .disk(machine.disk());
     KvStore::open_with(directory, options).unwrap()
 }

@@ -20,7 +20,7 @@ mod reference;
 mod snapshots;
 
 use aryavarth::disk::sim::Reads;
-use aryavarth::{Durability, Maintenance};
+use aryavarth::{Compression, Durability, Maintenance};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::time::Duration;
@@ -48,13 +48,15 @@ fn setup() -> impl Strategy<Value = Setup> {
     let segment_size = prop_oneof![Just(4u64 << 10), Just(64 << 10)];
     // With the smaller budgets, the record cache has a few records.
     let memory_budget = prop_oneof![2 => Just(u64::MAX), 1 => Just(1 << 10), 1 => Just(8 << 10)];
-    (durability(), maintenance(), reads(), segment_size, memory_budget).prop_map(
-        |(durability, maintenance, reads, segment_size, memory_budget)| Setup {
+    let compression = prop_oneof![Just(Compression::Auto), Just(Compression::Always)];
+    (durability(), maintenance(), reads(), segment_size, memory_budget, compression).prop_map(
+        |(durability, maintenance, reads, segment_size, memory_budget, compression)| Setup {
             durability,
             maintenance,
             reads,
             segment_size,
             memory_budget,
+            compression,
         },
     )
 }

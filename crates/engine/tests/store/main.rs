@@ -7,6 +7,7 @@ mod async_writes;
 mod basics;
 mod beside_writer;
 mod changes;
+mod compression;
 mod concurrency;
 mod conditions;
 mod decoders;

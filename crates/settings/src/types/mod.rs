@@ -25,7 +25,7 @@ pub use save_points::SavePoints;
 pub use secrets::{Secret, UserLine};
 pub use source::Source;
 pub use words::{
-    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EnabledFor, EvictionPolicy, LogFormat,
-    LogLevel, OnCorruption, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch,
-    TlsVersion,
+    ChannelsOfNewUsers, ClientCertificates, Compression, ConsoleReach, EnabledFor, EvictionPolicy,
+    LogFormat, LogLevel, OnCorruption, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing,
+    Switch, TlsVersion,
 };

@@ -118,6 +118,16 @@ words! {
 }
 
 words! {
+    /// When compaction compresses values.
+    pub enum Compression {
+        /// While the data is larger than the memory.
+        Auto = "auto",
+        Always = "always",
+        Never = "never",
+    }
+}
+
+words! {
     /// The oldest release that can follow this server.
     pub enum ReplicaFormat {
         /// What each replica announces that it can read.
@@ -168,6 +178,7 @@ macro_rules! kinds_of_words {
 kinds_of_words!(
     ChannelsOfNewUsers,
     ClientCertificates,
+    Compression,
     ConsoleReach,
     EnabledFor,
     EvictionPolicy,

@@ -118,7 +118,9 @@ impl Batch {
                 window.extend(read(start + window.len() as u64, end)?);
             }
             let bytes = &window[at..(end - start) as usize];
-            if !header.kind().gives_value() || header.check(bytes, source.salt, offset).is_err() {
+            // The values of ordered keyspaces are never compressed.
+            let is_plain = header.kind().gives_value() && !header.is_compressed();
+            if !is_plain || header.check(bytes, source.salt, offset).is_err() {
                 continue;
             }
             let Some(free) = self.memory.get_mut(self.length..self.length + bytes.len()) else {
@@ -139,6 +141,6 @@ impl Batch {
     /// The record of the location with this position. `None` if it was omitted.
     pub(super) fn record(&self, number: usize) -> Option<Record<'_>> {
         let bytes = &self.memory[self.starts[number]? as usize..];
-        Some(Header::decode(bytes).expect("it was checked").view(bytes))
+        Some(Header::decode(bytes).expect("it was checked").view(bytes).without_decompression())
     }
 }

@@ -14,7 +14,7 @@ use crate::ids::{Sequence, UnixMillis};
 use crate::log::misses::Need;
 use crate::manifest::Role;
 use crate::reclaim::Guard;
-use crate::record::{self, Header, Kind, Malformed, Record};
+use crate::record::{self, Header, Kind, Malformed, Record, Stored};
 
 /// Bytes of a record that are read before its length is known.
 const FIRST_FETCH: u64 = 512;
@@ -95,7 +95,9 @@ impl Segment {
         take: &mut impl FnMut(&Header, &Record<'_>) -> R,
     ) -> Result<R> {
         match self.cached(guard, offset, Need::Record)? {
-            Some(Cached { header, bytes }) => Ok(take(&header, &header.view(&bytes))),
+            Some(Cached { header, bytes }) => self
+                .take_plain(&header, header.view(&bytes), take)
+                .map_err(|why| Error::corrupt(&self.path, offset, why.describe())),
             None => self.any_record(guard, offset, take),
         }
     }
@@ -129,10 +131,23 @@ impl Segment {
         let start = file.read(offset, readable).ok()?;
         prefetch(&start);
         let header = Header::decode(&start).ok()?;
-        let record = header.check(&start, self.salt, offset).ok()?;
-        let taken = take(&header, &record);
+        let stored = header.check(&start, self.salt, offset).ok()?;
+        let taken = self.take_plain(&header, stored, take).ok()?;
         let is_intact = matches!(start, Cow::Owned(_)) || !file.has_faulted();
         is_intact.then_some(taken)
+    }
+
+    /// Passes a checked record of this segment to `take`, with its value decompressed.
+    #[inline]
+    fn take_plain<R>(
+        &self,
+        header: &Header,
+        stored: Stored<'_>,
+        take: impl FnOnce(&Header, &Record<'_>) -> R,
+    ) -> std::result::Result<R, Malformed> {
+        let mut buffer = Vec::new();
+        let record = stored.plain(header, || self.dictionary.get().map(|it| &**it), &mut buffer)?;
+        Ok(take(header, &record))
     }
 
     /// As [`record`](Segment::record), for long records and those that cannot be read.
@@ -184,7 +199,7 @@ impl Segment {
         if self.may_be_cold()
             && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
         {
-            return Ok(Found::of(&header, &header.view(&bytes), key));
+            return Ok(Found::of(&header, &header.view(&bytes).without_decompression(), key));
         }
         let file = self.open_file(guard);
         if !file.has_faulted()
@@ -246,8 +261,8 @@ impl Segment {
         }
         let file = self.open_file(guard);
         let (start, first) = (header.key_range().end as u64, value.len().min(COMPARED_FIRST));
-        let begins_alike =
-            file.read(offset + start, first).is_ok_and(|bytes| *bytes == value[..first]);
+        let begins_alike = header.is_compressed()
+            || file.read(offset + start, first).is_ok_and(|bytes| *bytes == value[..first]);
         begins_alike
             && self.record(guard, offset, |_, record| record.value == value).unwrap_or(false)
     }
@@ -278,8 +293,8 @@ impl Segment {
         }
         let length = header.record_length() as usize;
         if length <= start.len() {
-            let record = header.check(&start, self.salt, offset).map_err(malformed)?;
-            return Ok(take(&header, &record));
+            let stored = header.check(&start, self.salt, offset).map_err(malformed)?;
+            return self.take_plain(&header, stored, take).map_err(malformed);
         }
         if length > LONG_RECORD
             && matches!(source, Source::Mapped)
@@ -288,8 +303,8 @@ impl Segment {
             file.will_need(offset, length);
         }
         let bytes = self.fetch(file, source, offset, length)?;
-        let record = header.check(&bytes, self.salt, offset).map_err(malformed)?;
-        Ok(take(&header, &record))
+        let stored = header.check(&bytes, self.salt, offset).map_err(malformed)?;
+        self.take_plain(&header, stored, take).map_err(malformed)
     }
 
     fn fetch<'a>(

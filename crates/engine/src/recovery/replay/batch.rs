@@ -59,6 +59,8 @@ impl Recovery<'_> {
                 let due = self.replicated.entry(shard, place, &header, coverage);
                 self.replay_entries(&due)
             }
+            // It was loaded with the segment.
+            Kind::Dictionary => Ok(()),
             Kind::State => {
                 self.count_records(segment, batch)?;
                 for (offset, length) in batch {

@@ -1,0 +1,131 @@
+//! The dictionary of a segment: two equal records at its start. The value is the dictionary. The key
+//! is zeros, as many as let the second copy begin on another page.
+//!
+//! One corrupt place therefore takes no other keys with it.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::codec::{Decoder, Encoder};
+use crate::error::Result;
+use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
+use crate::log::Segment;
+use crate::log::scan::{Scanner, Step};
+use crate::log::segment::HEADER_LENGTH;
+use crate::record::{self, Batch, Kind, Malformed, Record, Salt, encoded_length};
+
+/// The unit in which a disk loses data.
+const PAGE: usize = 4 << 10;
+/// Both copies end before this offset.
+const END: u64 = 64 << 10;
+/// The copies in smaller segments share a page, as the zeros would outweigh all savings.
+const PADDED_FROM: u64 = 64 << 10;
+
+pub struct Dictionary {
+    key_length: usize,
+    bytes: Box<[u8]>,
+    decoder: Decoder,
+}
+
+impl fmt::Debug for Dictionary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dictionary").field("length", &self.bytes.len()).finish_non_exhaustive()
+    }
+}
+
+impl Dictionary {
+    /// Maximum length in bytes.
+    pub const LONGEST: usize = 16 << 10;
+
+    /// A dictionary for segments of this size. `None` if zstd refuses it.
+    pub fn new(bytes: &[u8], segment_size: u64) -> Option<Dictionary> {
+        let end = HEADER_LENGTH as usize + record::HEADER_LENGTH + 1 + bytes.len();
+        let padding = if segment_size < PADDED_FROM { 0 } else { end.next_multiple_of(PAGE) - end };
+        Dictionary::with_key(1 + padding, bytes)
+    }
+
+    fn with_key(key_length: usize, bytes: &[u8]) -> Option<Dictionary> {
+        let decoder = (bytes.len() <= Self::LONGEST).then(|| Decoder::new(bytes))??;
+        Some(Dictionary { key_length, bytes: bytes.into(), decoder })
+    }
+
+    /// Gives a segment its dictionary, if it has an intact copy of one. Equal dictionaries share their
+    /// memory through `known`.
+    ///
+    /// # Errors
+    /// [`Error::Io`](crate::Error::Io), unless a copy could be read.
+    pub fn load(segment: &Segment, known: &mut HashMap<u64, Arc<Dictionary>>) -> Result<()> {
+        let file = segment.file();
+        let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, file.length().min(END));
+        scanner.skip_unreadable();
+        scanner.skip_decompression();
+        let mut is_first_too_long = false;
+        loop {
+            match scanner.step()? {
+                Step::Record {
+                    record: Record { kind: Kind::Dictionary, key, value, .. }, ..
+                } => {
+                    let is_equal =
+                        |it: &&Arc<Dictionary>| it.key_length == key.len() && *it.bytes == *value;
+                    let hash = xxh3_64(value);
+                    let equal = known.get(&hash).filter(is_equal).cloned();
+                    if let Some(it) =
+                        equal.or_else(|| Self::with_key(key.len(), value).map(Arc::new))
+                    {
+                        known.insert(hash, Arc::clone(&it));
+                        segment.dictionary.get_or_init(|| it);
+                    }
+                    return Ok(());
+                }
+                Step::Record { offset: HEADER_LENGTH, .. } => return Ok(()),
+                Step::Record { .. } | Step::End => {
+                    let error = scanner.take_unreadable().filter(|_| !is_first_too_long);
+                    return error.map_or(Ok(()), Err);
+                }
+                Step::Bad(why) => {
+                    is_first_too_long |=
+                        why == Malformed::Short && scanner.offset() == HEADER_LENGTH;
+                    let next = scanner.next_valid()?;
+                    scanner.seek(next);
+                }
+            }
+        }
+    }
+
+    /// Bytes of both copies.
+    pub fn stored_length(&self) -> u64 {
+        2 * encoded_length(self.key_length, self.bytes.len(), None)
+    }
+
+    /// Both copies, for the start of the segment with `salt`.
+    pub fn encode(&self, salt: Salt) -> Vec<u8> {
+        let record = Record {
+            kind: Kind::Dictionary,
+            batch: Batch::Ends,
+            shard: ShardId(0),
+            keyspace: KeyspaceNumber::DEFAULT,
+            sequence: Sequence(0),
+            expires_at: None,
+            tag: ValueTag::PLAIN,
+            key: &vec![0; self.key_length],
+            value: &self.bytes,
+        };
+        let mut out = Vec::new();
+        for offset in [HEADER_LENGTH, HEADER_LENGTH + self.stored_length() / 2] {
+            record::encode(&mut out, &record, salt, offset, HEADER_LENGTH);
+        }
+        out
+    }
+
+    pub fn encoder(&self) -> Option<Encoder> {
+        Encoder::new(&self.bytes)
+    }
+
+    /// `None` unless the value has exactly `length` bytes.
+    pub fn decompress(&self, compressed: &[u8], length: usize) -> Option<Vec<u8>> {
+        self.decoder.decompress(compressed, length)
+    }
+}

@@ -1,0 +1,98 @@
+//! Zstandard (RFC 8878). A compressed value is one frame without its magic number.
+
+use std::cell::Cell;
+
+use zstd_safe::{CCtx, CParameter, DCtx, DDict};
+
+pub const IS_AVAILABLE: bool = true;
+
+/// Higher levels take longer, and save nothing on short values.
+const LEVEL: i32 = 1;
+/// The first bytes of each frame.
+const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+thread_local! {
+    /// Created by the first compressed value that the thread reads. About 100 KiB.
+    static CONTEXT: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
+
+/// A dictionary of at most `size` bytes. `None` if the samples do not suffice.
+pub fn train<'a>(samples: impl Iterator<Item = &'a [u8]>, size: usize) -> Option<Vec<u8>> {
+    let samples: Vec<_> = samples.collect();
+    let lengths: Vec<_> = samples.iter().map(|sample| sample.len()).collect();
+    let mut dictionary = Vec::with_capacity(size);
+    zstd_safe::train_from_buffer(&mut dictionary, &samples.concat(), &lengths).ok()?;
+    Some(dictionary)
+}
+
+/// Compresses values with one dictionary.
+pub struct Encoder {
+    context: CCtx<'static>,
+    frame: Vec<u8>,
+}
+
+impl Encoder {
+    pub fn new(dictionary: &[u8]) -> Option<Encoder> {
+        let mut context = CCtx::try_create()?;
+        context.set_parameter(CParameter::CompressionLevel(LEVEL)).ok()?;
+        // The segment and the header of the record have these.
+        context.set_parameter(CParameter::DictIdFlag(false)).ok()?;
+        context.set_parameter(CParameter::ContentSizeFlag(false)).ok()?;
+        context.load_dictionary(dictionary).ok()?;
+        Some(Encoder { context, frame: Vec::new() })
+    }
+
+    /// The result may be longer than `value`.
+    pub fn compress(&mut self, value: &[u8]) -> Option<&[u8]> {
+        self.frame.clear();
+        self.frame.reserve(zstd_safe::compress_bound(value.len()));
+        self.context.compress2(&mut self.frame, value).ok()?;
+        self.frame.strip_prefix(&MAGIC)
+    }
+}
+
+/// Decompresses values with one dictionary, on any thread.
+pub struct Decoder(DDict<'static>);
+
+impl Decoder {
+    pub fn new(dictionary: &[u8]) -> Option<Decoder> {
+        DDict::try_create(dictionary).map(Decoder)
+    }
+
+    /// `None` unless the value has exactly `length` bytes.
+    pub fn decompress(&self, compressed: &[u8], length: usize) -> Option<Vec<u8>> {
+        // The copy also keeps zstd from a mapping, whose bytes turn to zeros if the device fails.
+        let frame = [&MAGIC, compressed].concat();
+        let mut context = CONTEXT.try_with(Cell::take).ok().flatten().unwrap_or_default();
+        let mut value = Vec::with_capacity(length);
+        let written = context.decompress_using_ddict(&mut value, &frame, &self.0);
+        let _ = CONTEXT.try_with(|kept| kept.set(Some(context)));
+        (written == Ok(length)).then_some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const DICTIONARY: &[u8] = b"some words that many values have in common";
+
+    proptest! {
+        #[test]
+        fn only_the_right_length_gives_the_value(value in prop::collection::vec(0..4_u8, 1..3000)) {
+            let (mut encoder, decoder) =
+                (Encoder::new(DICTIONARY).unwrap(), Decoder::new(DICTIONARY).unwrap());
+            let compressed = encoder.compress(&value).unwrap();
+            prop_assert_eq!(decoder.decompress(compressed, value.len() - 1), None);
+            prop_assert_eq!(decoder.decompress(compressed, value.len() + 1), None);
+            prop_assert_eq!(decoder.decompress(compressed, value.len()), Some(value));
+        }
+
+        #[test]
+        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let _ = Decoder::new(&bytes).and_then(|decoder| decoder.decompress(&bytes, 100));
+        }
+    }
+}

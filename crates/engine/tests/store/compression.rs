@@ -1,0 +1,276 @@
+//! Values that compaction compresses. With `ARYAVARTH_COMPRESSION=always`, the tests of crashes and faults
+//! run on such values, too.
+
+mod corruption;
+mod fixture;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::disk::sim::{CrashPlan, SimDisk};
+use aryavarth::{Compression, Error, Keyspace, KvStore, Maintenance, Options, Timekeeper, restore};
+use aryavarth_testkit::eventually;
+
+const KEYS: u64 = 600;
+
+fn options(disk: &SimDisk, compression: Compression) -> Options {
+    let options = Options::tiny().segment_size(128 << 10).compression(compression);
+    options.durability(aryavarth::Durability::Os).disk(Arc::new(disk.clone()))
+}
+
+fn open(disk: &SimDisk, compression: Compression) -> KvStore {
+    KvStore::open_with("/store", options(disk, compression)).unwrap()
+}
+
+fn random(seed: u64) -> u64 {
+    let mixed = (seed ^ seed >> 30).wrapping_add(1).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb)
+}
+
+fn key(number: u64) -> String {
+    format!("session:{number:09}")
+}
+
+/// About 300 bytes, with no repetition within one value: only a dictionary shrinks it.
+fn value_of_kind(kind: u64, number: u64) -> Vec<u8> {
+    let field =
+        |field| format!("{:x}={:x};", random(kind << 8 | field), random(number + field) >> 52);
+    (0..14).map(field).collect::<String>().into_bytes()
+}
+
+fn value(number: u64) -> Vec<u8> {
+    value_of_kind(0, number)
+}
+
+fn fill(keyspace: &Keyspace) {
+    (0..KEYS).for_each(|number| keyspace.set(key(number), value(number)).unwrap());
+}
+
+fn check(keyspace: &Keyspace) {
+    (0..KEYS)
+        .for_each(|number| assert_eq!(keyspace.get(key(number)).unwrap(), Some(value(number))));
+}
+
+/// A store whose values are all compressed.
+fn compressed(disk: &SimDisk) -> KvStore {
+    let store = open(disk, Compression::Always);
+    fill(&store);
+    let plain = store.stats().log_bytes;
+    store.compact().unwrap();
+    let stats = store.stats();
+    assert!(stats.log_bytes * 2 < plain && stats.compressed_bytes == stats.log_bytes, "{stats:?}");
+    store
+}
+
+fn version(disk: &SimDisk) -> u8 {
+    disk.contents(Path::new("/store/segments/manifest"))[8]
+}
+
+fn segments(disk: &SimDisk) -> Vec<PathBuf> {
+    let paths = disk.files().into_iter().map(|(path, _)| path);
+    paths.filter(|path| path.extension().is_some_and(|it| it == "seg")).collect()
+}
+
+#[test]
+fn compressed_values_are_read_in_every_way() {
+    let disk = SimDisk::new();
+    let store = compressed(&disk);
+    assert_eq!(version(&disk), 7);
+    check(&store);
+    let exported = store.export().unwrap().map(|entry| entry.unwrap().value);
+    assert!(exported.eq((0..KEYS).map(value)));
+    assert_eq!(*store.get_pinned(key(1)).unwrap().unwrap(), value(1));
+    assert!(store.verify(|_| {}).unwrap().is_intact());
+    assert_eq!(store.compact().unwrap().segments, 0);
+    let beside = options(&disk, Compression::Never).snapshot();
+    check(&KvStore::open_with("/store", beside).unwrap());
+    check(&open(&disk.crashed_image(CrashPlan::LoseUnsynced), Compression::Never));
+    store.backup("/backup").unwrap();
+    let plain = options(&disk, Compression::Never);
+    restore("/backup", "/restored", &plain, |_| {}).unwrap();
+    check(&KvStore::open_with("/restored", plain).unwrap());
+}
+
+/// A segment that is much larger than its sample, and a dictionary of several pages.
+#[test]
+fn json_sessions_take_a_third_of_their_space() {
+    let session = |number: u64| {
+        let draw = |field: u64| random(number << 8 | field);
+        let item = |it: u64| {
+            let (id, quantity, price) = (draw(it) >> 16, draw(it + 1) % 9, draw(it + 2) % 99_999);
+            format!(
+                r#"{{"product_id":"{id:x}","quantity":{quantity},"price_cents":{price},"currency":"EUR"}}"#
+            )
+        };
+        let cart: Vec<_> = (0..2 + draw(0) % 3).map(|it| item(10 + 3 * it)).collect();
+        let (token, mail, time) = ([draw(1), draw(2)], draw(3) >> 24, draw(4) % 99_999_999);
+        format!(
+            r#"{{"user_id":{number},"token":"{:016x}{:016x}","email":"u{mail:x}@example.org","created_at":17{time},"roles":["member"],"agent":"Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/{}.0","cart":[{}]}}"#,
+            token[0],
+            token[1],
+            100 + draw(5) % 40,
+            cart.join(",")
+        )
+    };
+    let disk = SimDisk::new();
+    let options = options(&disk, Compression::Always).segment_size(4 << 20);
+    let store = KvStore::open_with("/store", options).unwrap();
+    (0..12_000).for_each(|number| store.set(key(number), session(number)).unwrap());
+    let plain = store.stats().log_bytes;
+    store.compact().unwrap();
+    assert!(store.stats().log_bytes * 3 < plain, "{plain} {:?}", store.stats());
+    store.checkpoint().unwrap();
+    store.close().unwrap();
+    disk.flip_bit(&segments(&disk)[0], 5000, 0);
+    let store = open(&disk, Compression::Never);
+    assert_eq!(store.get(key(7777)).unwrap(), Some(session(7777).into_bytes()));
+}
+
+#[test]
+fn a_cold_read_needs_only_its_record() {
+    let disk = SimDisk::new();
+    compressed(&disk).close().unwrap();
+    let store = open(&disk, Compression::Always);
+    disk.evict_pages();
+    let before = disk.cold_reads();
+    assert_eq!(store.get(key(300)).unwrap(), Some(value(300)));
+    assert_eq!(disk.cold_reads() - before, 1);
+}
+
+#[test]
+fn values_of_all_lengths_return() {
+    let disk = SimDisk::new();
+    let store = open(&disk, Compression::Always);
+    let lengths = [0, 63, 64, 65, 4096, 65_534, 65_535, 65_536, 200_000];
+    let long = |length| value(7).into_iter().cycle().take(length).collect::<Vec<_>>();
+    for length in lengths {
+        store.set(length.to_string(), long(length)).unwrap();
+        fill(&store);
+    }
+    store.compact().unwrap();
+    assert!(store.stats().log_bytes < 380_000, "{:?}", store.stats());
+    for length in lengths {
+        assert_eq!(store.get(length.to_string()).unwrap(), Some(long(length)));
+    }
+}
+
+#[test]
+fn a_new_deadline_refers_to_a_compressed_value() {
+    let disk = SimDisk::new();
+    let store = compressed(&disk);
+    let before = store.stats().log_bytes;
+    (0..KEYS).for_each(|it| assert!(store.expire_in(key(it), Duration::from_secs(60)).unwrap()));
+    assert!(store.stats().log_bytes - before < KEYS * 100);
+    check(&store);
+    assert_eq!(*store.get_pinned(key(1)).unwrap().unwrap(), value(1));
+    (KEYS - 9..KEYS).for_each(|number| store.set(key(number), value(number)).unwrap());
+    assert!(store.compact().unwrap().segments > 0);
+    check(&store);
+    check(&open(&disk.crashed_image(CrashPlan::LoseUnsynced), Compression::Always));
+}
+
+#[test]
+fn nothing_is_rewritten_that_would_not_shrink() {
+    let disk = SimDisk::new();
+    let store = open(&disk, Compression::Always);
+    for number in 0..KEYS {
+        let noise = (0..40).flat_map(|word| random(number * 40 + word).to_le_bytes());
+        store.set(key(number), noise.collect::<Vec<_>>()).unwrap();
+    }
+    fill(&store.keyspace("ordered", Keyspace::ordered()).unwrap());
+    assert_eq!(store.compact().unwrap().segments, 0);
+    store.close().unwrap();
+    assert_eq!(open(&disk, Compression::Always).compact().unwrap().segments, 0);
+    assert!(version(&disk) < 7);
+}
+
+#[test]
+fn other_data_gets_another_dictionary() {
+    let store = compressed(&SimDisk::new());
+    let first = store.stats().log_bytes;
+    (KEYS..2 * KEYS).for_each(|it| store.set(key(it), value_of_kind(1, it)).unwrap());
+    store.compact().unwrap();
+    assert!(store.stats().log_bytes < first * 9 / 4, "{first} {:?}", store.stats());
+    check(&store);
+}
+
+#[test]
+fn auto_begins_when_memory_is_short_and_only_never_goes_back() {
+    let disk = SimDisk::new();
+    let store = open(&disk, Compression::Auto);
+    fill(&store);
+    let rewrite = |store: &KvStore, step| {
+        // Each segment gets stale records.
+        (0..KEYS).step_by(step).for_each(|number| store.set(key(number), value(number)).unwrap());
+        store.compact().unwrap();
+        check(store);
+        store.stats().compressed_bytes
+    };
+    assert_eq!((rewrite(&store, 7), version(&disk)), (0, 1));
+    store.set_memory_budget(100_000);
+    assert!(rewrite(&store, 11) > 0);
+    store.set_memory_budget(u64::MAX);
+    assert!(rewrite(&store, 13) > 0);
+    store.close().unwrap();
+    assert_eq!(rewrite(&open(&disk, Compression::Never), 2), 0);
+}
+
+#[test]
+fn a_node_waits_for_its_cluster() {
+    let disk = SimDisk::new();
+    let options = options(&disk, Compression::Always).timekeeper(Timekeeper::Cluster);
+    let store = KvStore::open_with("/store", options).unwrap();
+    fill(&store);
+    store.remove(key(0)).unwrap();
+    store.compact().unwrap();
+    assert_eq!(version(&disk), 1);
+    store.allow_compression();
+    store.compact().unwrap();
+    assert_eq!(version(&disk), 7);
+}
+
+#[test]
+fn the_background_compresses_segments_without_stale_data() {
+    let options = options(&SimDisk::new(), Compression::Auto).memory_budget(100_000);
+    let options = options.maintenance(Maintenance::Background).compaction_budget(u64::MAX);
+    let store = KvStore::open_with("/store", options).unwrap();
+    fill(&store);
+    eventually("a segment is compressed", || store.stats().compressed_bytes > 0);
+    check(&store);
+}
+
+#[test]
+fn a_dictionary_is_removed_with_the_last_value() {
+    let store = compressed(&SimDisk::new());
+    (0..KEYS).for_each(|number| assert!(store.remove(key(number)).unwrap()));
+    store.compact().unwrap();
+    assert_eq!(store.stats().log_bytes, 0);
+}
+
+/// Plain copies would need more space than the rewrite frees.
+#[test]
+fn a_full_disk_is_emptied_whatever_the_option() {
+    for compression in [Compression::Never, Compression::Auto, Compression::Always] {
+        let disk = SimDisk::new();
+        disk.set_capacity(700_000);
+        let store = open(&disk, Compression::Always);
+        let mut count = 0;
+        for _ in 0..40 {
+            for _ in 0..200 {
+                match store.set(key(count), value(count)) {
+                    Err(Error::DiskFull { .. }) => break,
+                    set => count += set.map(|()| 1).unwrap(),
+                }
+            }
+            let _ = store.compact();
+        }
+        assert!(count * 300 > 700_000, "only {count} values fit");
+        store.close().unwrap();
+        let store = open(&disk, compression);
+        for number in (0..7).flat_map(|first| (first..count).step_by(7)) {
+            assert_eq!(store.get(key(number)).unwrap(), Some(value(number)));
+            assert!(store.remove(key(number)).unwrap());
+        }
+    }
+}

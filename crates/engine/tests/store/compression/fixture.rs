@@ -1,0 +1,39 @@
+//! `fixtures/v7` is a store with compressed values and a trained dictionary. It must open with every later
+//! release of zstd.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use aryavarth::disk::sim::SimDisk;
+
+use super::{check, compressed, segments};
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v7/segments")
+}
+
+#[test]
+fn v7_opens_with_its_compressed_values() {
+    let copy = tempfile::tempdir().unwrap();
+    fs::create_dir(copy.path().join("segments")).unwrap();
+    for file in fs::read_dir(folder()).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), copy.path().join("segments").join(file.file_name())).unwrap();
+    }
+    let store = aryavarth::KvStore::open(copy.path()).unwrap();
+    assert!(store.stats().compressed_bytes > 0);
+    check(&store);
+    assert!(store.verify(|_| {}).unwrap().is_intact());
+}
+
+/// How the files were made. They are not to be made again once this format is released.
+#[test]
+#[ignore = "writes into the source tree"]
+fn make_v7_fixture() {
+    let disk = SimDisk::new();
+    compressed(&disk).close().unwrap();
+    let _ = fs::remove_dir_all(folder());
+    fs::create_dir_all(folder()).unwrap();
+    for path in segments(&disk).into_iter().chain(["/store/segments/manifest".into()]) {
+        fs::write(folder().join(path.file_name().unwrap()), disk.contents(&path)).unwrap();
+    }
+}
