@@ -40,6 +40,9 @@
 //! - The tables of a keyspace are used only if it was not cleared or created since. Its valid
 //!   records are then all replayed. Likewise, the keys of a range that was removed since are removed
 //!   from the copy before the replay.
+//! - The copy has at most one entry for each key. Entries that were displaced before it began are
+//!   verified. For a tag with later ones, it has exactly the covered records, displaced or not. These
+//!   were all current when it began, and the replay adds the others.
 //! - An invalid checkpoint is not used at all. That costs time, but never data.
 
 mod covered;
@@ -75,6 +78,9 @@ const HAS_DEADLINES: u64 = 2;
 const IS_REFERENCED: u64 = 4;
 /// A checkpoint is due when the log has grown by this multiple of the index size.
 const INDEX_RATIO: u64 = 2;
+/// A checkpoint verifies all displaced entries, which may read the whole log. So it waits up to this
+/// many intervals until there are many of them.
+const BLIND_INTERVALS: u64 = 4;
 
 /// Decides when a checkpoint is due, and writes it.
 pub struct Checkpointer {
@@ -120,7 +126,10 @@ impl Checkpointer {
     /// Whether the next opening would have to replay so much that a checkpoint is due.
     pub fn is_due(&self) -> bool {
         let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
-        self.uncovered() >= self.options.checkpoint_interval.max(INDEX_RATIO * index)
+        let interval = self.options.checkpoint_interval.max(INDEX_RATIO * index);
+        let backlog = &self.contents.keyspaces.backlog;
+        let waits = !backlog.is_empty() && !backlog.is_large(&self.contents.segments);
+        self.uncovered() / if waits { BLIND_INTERVALS } else { 1 } >= interval
     }
 
     /// Whether to write a checkpoint when the store is closed. That is so if the next opening would

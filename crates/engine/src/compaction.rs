@@ -17,6 +17,7 @@
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
+//! - No entry of the segment is displaced during its rewrite (see `keyspaces::blind`).
 //! - A tombstone is dropped only when all other segments were born after it. Then no older record
 //!   of its key is left that it must hide (see `Segment::born`). A set that has expired and is not
 //!   in the index counts as a tombstone, because it may hide an older set.
@@ -49,7 +50,8 @@ use self::choose::{IDLE_TRIGGER, Survey};
 pub use self::gather::Gathering;
 pub use self::survivors::Survivors;
 use crate::checkpoint::Checkpointer;
-use crate::error::{Error, Result, unless_full};
+use crate::error::{Error, Result, unless_full, unless_unreadable};
+use crate::keyspaces::blind;
 use crate::log::end::LogEnd;
 use crate::log::reserve::Fullness;
 use crate::log::{Segment, Segments};
@@ -173,6 +175,8 @@ impl Compactor {
     /// openings.
     pub fn run_on_close(&self) -> Result<()> {
         let written = self.log_end.lock().appended;
+        // Most displaced records are stale.
+        let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         if written == 0 || !self.has_much_stale() {
             return Ok(());
         }
@@ -265,14 +269,20 @@ impl Compactor {
     /// A checkpoint cannot wait until the end of long work, because the log keeps growing, and with
     /// it the time of the next opening. If the disk is full, this work may free the space for it.
     fn checkpoint_if_due(&self, survivors: &mut Survivors, effort: Effort) -> Result<()> {
-        if self.options.maintenance != Maintenance::Background || !self.checkpointer.is_due() {
+        if self.options.maintenance != Maintenance::Background {
             return Ok(());
         }
-        unless_full(match effort {
-            // Gathering makes many checkpoints due. Slow ones would take most of its time.
-            Effort::Gather => self.checkpointer.write_throttled(survivors, self.throttle(effort)),
-            _ => self.checkpointer.write_during_maintenance(survivors),
-        })
+        if self.checkpointer.is_due() {
+            unless_unreadable(unless_full(match effort {
+                // Gathering makes many checkpoints due. Slow ones would take most of its time.
+                Effort::Gather => {
+                    self.checkpointer.write_throttled(survivors, self.throttle(effort))
+                }
+                _ => self.checkpointer.write_during_maintenance(survivors),
+            }))?;
+        }
+        blind::verify_if_due(&self.segments, &self.contents.keyspaces);
+        Ok(())
     }
 
     /// The throttle for compaction. With little to do, it yields to all other threads. The more

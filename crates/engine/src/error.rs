@@ -434,6 +434,14 @@ pub(crate) fn unless_full(outcome: Result<()>) -> Result<()> {
     }
 }
 
+/// Ignores corrupt and unreadable data, for work that is optional.
+pub(crate) fn unless_unreadable(outcome: Result<()>) -> Result<()> {
+    match outcome {
+        Err(error) if error.is_corruption() || error.is_unreadable() => Ok(()),
+        outcome => outcome,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::error::Error as _;

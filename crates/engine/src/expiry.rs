@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::TableNumber;
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
+use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segments;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
@@ -151,6 +151,8 @@ impl Expirer {
 
     /// Removes all expired keys from the index. Returns their number.
     pub fn sweep_all(&self) -> u64 {
+        // A read of the key reports corruption.
+        let _ = blind::verify_all(&self.contents.segments, &self.contents.keyspaces);
         if !anything_expires(&self.contents.segments) {
             return 0;
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::disk::{Disk, OsDisk};
 use crate::error::{Error, Result};
+use crate::index::HashSeed;
 use crate::limits::{
     MAX_KEY_LENGTH, MAX_SEGMENT_SIZE, MAX_VALUE_LENGTH, MIN_KEY_LENGTH, MIN_SEGMENT_SIZE,
 };
@@ -94,6 +95,8 @@ pub struct Options {
     pub(crate) snapshot_space: u64,
     pub(crate) snapshot_memory: u64,
     pub(crate) keep_changes: Duration,
+    /// The seed of a new store, if it is not random.
+    pub(crate) hash_seed: Option<HashSeed>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
@@ -149,6 +152,7 @@ impl Default for Options {
             snapshot_space: 16 << 30,
             snapshot_memory: 256 << 20,
             keep_changes: Duration::ZERO,
+            hash_seed: None,
             disk: Arc::new(OsDisk::new()),
         }
     }
@@ -163,6 +167,13 @@ impl Options {
             maintenance: Maintenance::Manual,
             ..Options::default()
         }
+    }
+
+    /// For tests: a store that is created with this has only 16 different hashes of keys.
+    #[cfg(feature = "simulation")]
+    pub fn colliding_hashes(mut self) -> Options {
+        self.hash_seed = Some(HashSeed::COLLIDING);
+        self
     }
 
     // --- behaviour ---

@@ -84,6 +84,21 @@ fn values_with_another_deadline_left_to_the_system() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Os, new_disk).run();
 }
 
+#[test]
+fn blind_writes_of_colliding_keys() {
+    common::IS_COLD.set(true);
+    EveryCall::new(&history(workloads::collisions()), Durability::Always, new_disk).run();
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn blind_writes_in_other_workloads() {
+    common::IS_COLD.set(true);
+    for steps in [workloads::maintenance(), workloads::deadlines(), workloads::long(40, 1)] {
+        EveryCall::new(&history(steps), Durability::Os, new_disk).run();
+    }
+}
+
 fn long_mix(durability: Durability) {
     EveryCall::new(&history(workloads::long(40, 1)), durability, new_disk).run();
 }

@@ -24,7 +24,8 @@ impl Checkpointer {
     /// Writes a new checkpoint.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::DiskFull`]. The old checkpoint then remains valid.
+    /// [`Error::Io`], [`Error::DiskFull`], and [`Error::Corrupt`] for the record of a displaced entry.
+    /// The old checkpoint then remains valid.
     pub fn write(&self) -> Result<()> {
         let mut survivors = self.maintenance.lock();
         self.write_throttled(&mut survivors, self.throttle(u64::MAX))
@@ -73,6 +74,8 @@ impl Checkpointer {
             self.maintenance.abandoned.count();
             covered = Covered::now(self);
         }
+        let next_sequence = segments.next_sequence();
+        covered.verify_displaced(&self.contents.keyspaces)?;
         let (disk, names) = (&*segments.disk, &segments.names);
         let path = temporary(&names.checkpoint());
         let _ = disk.remove(&path);
@@ -95,7 +98,7 @@ impl Checkpointer {
         header.extend_from_slice(&version.to_le_bytes());
         header.extend_from_slice(&(TableNumber::COUNT as u32).to_le_bytes());
         header.extend_from_slice(&segments.store.to_le_bytes());
-        header.extend_from_slice(&segments.next_sequence().0.to_le_bytes());
+        header.extend_from_slice(&next_sequence.0.to_le_bytes());
         out.put(&header)?;
         for ((keyspace, removed), copy) in covered.keyspaces.iter().zip(copies) {
             let tables = match &keyspace.index {
@@ -107,7 +110,7 @@ impl Checkpointer {
             }
             match (&keyspace.index, copy) {
                 (KeyIndex::Hashed(index), _) => {
-                    put_tables(&mut out, keyspace.number, index, &mut throttle)?;
+                    put_tables(&mut out, &covered, keyspace.number, index, &mut throttle)?;
                 }
                 (KeyIndex::Ordered(_), copy) => {
                     copy.into_iter().try_for_each(|copy| copy.write(&mut out, &mut throttle))?;
@@ -148,12 +151,13 @@ impl Checkpointer {
 
 fn put_tables(
     out: &mut Writer,
+    covered: &Covered<'_>,
     keyspace: KeyspaceNumber,
     index: &Index,
     throttle: &mut Throttle<'_>,
 ) -> Result<()> {
     for table in index.tables() {
-        let entries = index.entries(table);
+        let entries = covered.entries(index, table);
         out.put_table(keyspace, table, &entries)?;
         throttle.spend(size_of_val(&entries[..]) as u64);
         if throttle.is_due() {

@@ -12,10 +12,12 @@ use super::survivors::{Decision, STEP_BYTES, Survivors};
 use super::{Compacted, Compactor, Effort, shrink};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
+use crate::keyspaces::blind::Rewriting;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::reclaim::pin;
 use crate::record::Record;
+use crate::store::contents::Contents;
 use crate::throttle::Throttle;
 
 /// How long compaction ignores a segment that the device could not read.
@@ -37,6 +39,12 @@ impl Survivors {
             // A value in it was held after it was chosen.
             return Ok(());
         }
+        let Contents { segments, keyspaces, .. } = &*compactor.contents;
+        let Ok(_rewriting) = Rewriting::begin(segments, keyspaces, &victim.segment) else {
+            // An unreadable record may be the newest one of its key.
+            victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
+            return Ok(());
+        };
         let mut rewritten = self.rewrite(compactor, victim, effort);
         if let Err(Error::DiskFull { .. }) = rewritten {
             self.discard();
@@ -99,6 +107,7 @@ impl Survivors {
 
     /// Makes all copies durable and removes the old segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
+        assert!(victim.is_being_rewritten(), "no displaced entry refers to a removed segment");
         self.make_durable(compactor)?;
         compactor.segments.retire(std::slice::from_ref(victim))
     }

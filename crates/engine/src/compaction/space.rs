@@ -4,6 +4,7 @@
 use super::choose::Survey;
 use super::{Compacted, Compactor, Effort};
 use crate::error::{Error, Result};
+use crate::keyspaces::blind;
 use crate::log::Segment;
 use crate::log::reserve::{Claim, Use};
 use crate::reclaim;
@@ -70,6 +71,8 @@ impl Compactor {
                 return Ok(());
             }
         }
+        // Most displaced records are stale.
+        let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(()) };
         self.count_originals_as_stale();
         self.end_stale_segments(&mut survivors, |segment: &Segment| {

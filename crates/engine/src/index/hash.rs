@@ -22,6 +22,13 @@ pub const SHARED_BITS: u32 = TABLE_BITS.saturating_sub(6);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashSeed(pub u64);
 
+#[cfg(feature = "simulation")]
+impl HashSeed {
+    /// With this seed, hashes have only these bits: one of the table, two of the tag, and one that
+    /// the index does not store. So tests meet every kind of collision.
+    pub const COLLIDING: HashSeed = HashSeed(1 << 52 | 3 << 28 | 1);
+}
+
 /// The hash of a key with the seed of its store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(u64);
@@ -29,7 +36,12 @@ pub struct KeyHash(u64);
 impl KeyHash {
     #[inline]
     pub fn of(seed: HashSeed, key: &[u8]) -> KeyHash {
-        KeyHash(xxh3_64_with_seed(key, seed.0))
+        let hash = xxh3_64_with_seed(key, seed.0);
+        #[cfg(feature = "simulation")]
+        if seed == HashSeed::COLLIDING {
+            return KeyHash(hash & seed.0);
+        }
+        KeyHash(hash)
     }
 
     #[inline]

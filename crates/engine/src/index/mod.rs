@@ -19,6 +19,7 @@
 //! | [`array`](mod@array) | the buckets of a table at one size, searched from the tag's home on |
 //! | [`table`] | an array that gives way to a larger or smaller one |
 //! | [`overlay`] | changes of several keys that are seen at one moment |
+//! | [`displaced`] | entries that were replaced without reading their records |
 //! | [`history`] | former entries, for snapshots |
 //! | [`marks`] | a small number for each key, which applications change |
 //! | [`sizing`] | how large, so that a key costs 10 to 11 bytes whatever the number of keys |
@@ -38,6 +39,7 @@
 
 mod array;
 mod bucket;
+mod displaced;
 mod entry;
 mod hash;
 mod history;
@@ -58,6 +60,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use self::array::Array;
+use self::displaced::DisplacedEntries;
+pub use self::displaced::{Displaced, Pause};
 pub use self::entry::Entry;
 use self::hash::SHARED_BITS;
 pub use self::hash::{HashSeed, KeyHash, TableNumber, Tag};
@@ -90,6 +94,7 @@ pub struct Index {
     writer: Mutex<Box<[Counts]>>,
     len: AtomicU64,
     history: History,
+    displaced: DisplacedEntries,
 }
 
 impl std::fmt::Debug for Index {
@@ -126,6 +131,7 @@ impl Index {
             writer: Mutex::new(vec![Counts::default(); tables].into()),
             len: AtomicU64::new(0),
             history: History::default(),
+            displaced: DisplacedEntries::default(),
         }
     }
 
@@ -276,7 +282,10 @@ impl Index {
 
     /// A consistent copy of one table, nearly sorted by tag. Writers wait meanwhile.
     pub fn entries(&self, table: TableNumber) -> Vec<Entry> {
-        let counts = self.counts();
+        self.entries_under(&self.counts(), table)
+    }
+
+    fn entries_under(&self, counts: &[Counts], table: TableNumber) -> Vec<Entry> {
         let live = counts[self.position(table)].live();
         let mut entries = Vec::with_capacity(live);
         entries.extend(self.table(table).entries(&pin()));
@@ -354,18 +363,19 @@ impl Index {
 
     /// Called only by the writer, as it loads and stores in two steps.
     fn add_to_len(&self, change: u64) {
-        self.len.store(self.counted().wrapping_add(change), Ordering::Relaxed);
+        self.len.store(self.counted().wrapping_add(change), Ordering::Release);
     }
 }
 
 /// The entries of an index before it was cleared.
 pub struct Cleared<'g> {
     arrays: Vec<&'g Array>,
+    displaced: Vec<Entry>,
 }
 
 impl<'g> Cleared<'g> {
     pub fn into_entries(self) -> impl Iterator<Item = Entry> + 'g {
-        self.arrays.into_iter().flat_map(|array| array.entries())
+        self.arrays.into_iter().flat_map(|array| array.entries()).chain(self.displaced)
     }
 }
 
@@ -424,9 +434,10 @@ impl<'a> IndexWriter<'a> {
         index.overlay.replace(Some(Overlay::of_nothing()), guard);
         let tables = index.tables.iter().zip(self.counts.iter_mut());
         let arrays = tables.filter_map(|(table, counts)| table.clear(counts, guard)).collect();
+        let displaced = index.displaced.clear();
         index.len.store(0, Ordering::Release);
         index.overlay.withdraw(guard);
-        Cleared { arrays }
+        Cleared { arrays, displaced }
     }
 }
 

@@ -35,7 +35,7 @@ impl KeyIndex {
         confirm: impl FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         match self {
-            KeyIndex::Hashed(index) => index.find(guard, hash, confirm),
+            KeyIndex::Hashed(index) => index.find_key(guard, hash, key, confirm),
             KeyIndex::Ordered(tree) => find_in_order(&tree.view(guard), key, confirm),
         }
     }
@@ -44,7 +44,7 @@ impl KeyIndex {
     #[inline]
     pub fn contains(&self, guard: &Guard, hash: KeyHash, key: &[u8], location: Location) -> bool {
         match self {
-            KeyIndex::Hashed(index) => index.contains(guard, hash, location),
+            KeyIndex::Hashed(index) => index.contains_key(guard, hash, key, location),
             KeyIndex::Ordered(tree) => tree.view(guard).contains(key, location),
         }
     }
@@ -57,7 +57,23 @@ impl KeyIndex {
         }
     }
 
-    /// Number of keys.
+    /// Number of keys. `None` if it depends on displaced entries.
+    pub fn exact_len(&self) -> Option<u64> {
+        match self {
+            KeyIndex::Hashed(index) => index.exact_len(),
+            KeyIndex::Ordered(_) => Some(self.len()),
+        }
+    }
+
+    /// Number of displaced entries that were ever restored.
+    pub fn restored(&self) -> u64 {
+        match self {
+            KeyIndex::Hashed(index) => index.restored(),
+            KeyIndex::Ordered(_) => 0,
+        }
+    }
+
+    /// Number of keys, without those whose entries are displaced.
     pub fn len(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.len(),
@@ -151,11 +167,13 @@ impl KeyIndex {
         TableNumber::all().step_by(TableNumber::COUNT / parts)
     }
 
-    /// The locations of all records in a part. Writers wait, briefly if the index is ordered.
+    /// The locations of all records in a part, including displaced ones, which may be stale. Writers
+    /// wait, briefly if the index is ordered.
     pub fn locations(&self, part: TableNumber) -> Vec<Location> {
         match self {
             KeyIndex::Hashed(index) => {
-                index.entries(part).into_iter().map(|entry| entry.location()).collect()
+                let (entries, _) = index.entries_with_displaced(part);
+                entries.into_iter().map(|entry| entry.location()).collect()
             }
             KeyIndex::Ordered(tree) => {
                 let guard = pin();
@@ -202,7 +220,7 @@ impl IndexLock<'_> {
     /// Whether the newest record of `key` is at `location`.
     pub fn contains(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
         match self {
-            IndexLock::Hashed(index) => index.contains(hash, location),
+            IndexLock::Hashed(index) => index.contains_key(hash, key, location),
             IndexLock::Ordered(batch) => batch.view().contains(key, location),
         }
     }
@@ -211,7 +229,10 @@ impl IndexLock<'_> {
     /// `old`.
     pub fn relocate(&mut self, hash: KeyHash, key: &[u8], old: Location, new: Location) -> bool {
         match self {
-            IndexLock::Hashed(index) => index.replace(hash, old, new),
+            IndexLock::Hashed(index) => {
+                index.restore_key(hash, key, old);
+                index.replace(hash, old, new)
+            }
             IndexLock::Ordered(batch) => batch.relocate(key, old, new),
         }
     }

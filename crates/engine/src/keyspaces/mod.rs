@@ -15,6 +15,7 @@
 //! - The index has no record of the keyspace up to its `removed` sequence, or that of a removed range.
 //!   Writers of the index check this after they have locked it.
 
+pub mod blind;
 pub mod catalog;
 mod cold_records;
 pub mod key_index;
@@ -26,12 +27,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use self::blind::Backlog;
 use self::catalog::{Catalog, CatalogEntry, KeyspaceKind};
 use self::cold_records::ColdRecords;
 use self::key_index::{IndexLock, KeyIndex};
 use self::removed_ranges::{RemovedRanges, Span};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::Index;
+use crate::log::Segments;
 use crate::ordered::{Records, Tree};
 use crate::reclaim::{Guard, Published, collect, pin};
 
@@ -127,14 +130,21 @@ impl KeyspaceState {
     pub fn clear<'g>(
         &'g self,
         last: Sequence,
+        segments: &Segments,
         guard: &'g Guard,
     ) -> Box<dyn Iterator<Item = Location> + 'g> {
         let remove = || self.removed.store(last.0, Ordering::Release);
         match &self.index {
             KeyIndex::Hashed(index) => {
-                let mut index = index.writer();
+                let (_pause, mut writer) = (index.pause(), index.writer());
+                if writer.has_snapshots() {
+                    // They get a copy of the tables, which must have all keys.
+                    drop(writer);
+                    let _ = blind::verify_keyspace(segments, self);
+                    writer = index.writer();
+                }
                 remove();
-                Box::new(index.clear(guard).into_entries().map(|entry| entry.location()))
+                Box::new(writer.clear(guard).into_entries().map(|entry| entry.location()))
             }
             KeyIndex::Ordered(tree) => {
                 let mut batch = tree.batch();
@@ -159,6 +169,7 @@ pub struct Keyspaces {
     /// Keyspaces that were dropped since the store was opened. Their numbers are not used again
     /// while a handle exists that could write to them.
     dropped: Mutex<BTreeMap<KeyspaceNumber, Weak<KeyspaceState>>>,
+    pub backlog: Backlog,
 }
 
 impl Keyspaces {
@@ -175,7 +186,8 @@ impl Keyspaces {
             let number = KeyspaceNumber::DEFAULT;
             Arc::new(KeyspaceState::new(number, &entry, RemovedRanges::default()))
         });
-        Keyspaces { default, others: Published::new(all), dropped: Mutex::default() }
+        let (dropped, backlog) = (Mutex::default(), Backlog::default());
+        Keyspaces { default, others: Published::new(all), dropped, backlog }
     }
 
     pub fn default_keyspace(&self) -> &Arc<KeyspaceState> {

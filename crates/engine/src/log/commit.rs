@@ -41,6 +41,8 @@ pub struct Change {
     pub old: Option<(Location, u64)>,
     /// Where the key was searched for, in an ordered index.
     pub way: Way,
+    /// Whether the previous record was not looked up, because it is not in memory.
+    pub is_blind: bool,
 }
 
 /// A batch waiting for a sync.

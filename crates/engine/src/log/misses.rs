@@ -44,6 +44,12 @@ impl Waiting {
         read()
     }
 
+    /// Lets the reads of this thread in `read` wait, even if its caller has refused that.
+    pub(crate) fn regardless<T>(read: impl FnOnce() -> T) -> T {
+        let _restored = Restored(WAITING.replace(Waiting::Allowed));
+        read()
+    }
+
     #[inline]
     pub(crate) fn is_refused() -> bool {
         WAITING.get() == Waiting::Refused

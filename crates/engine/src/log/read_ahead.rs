@@ -25,15 +25,28 @@ const MAX_DISTANCE: u64 = 16 << 10;
 const RECORD: u64 = 4 << 10;
 
 /// Announces records that are read in order, always at least one batch ahead of the reader.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ReadAhead {
+    /// Maximum distance between two records that are read with one request, in bytes.
+    distance: u64,
     /// Number of records announced.
     announced: usize,
     /// The next batch is announced when this record is read.
     due: usize,
 }
 
+impl Default for ReadAhead {
+    fn default() -> ReadAhead {
+        ReadAhead::with_distance(MAX_DISTANCE)
+    }
+}
+
 impl ReadAhead {
+    /// Reads two records with one request if they are at most `distance` bytes apart.
+    pub fn with_distance(distance: u64) -> ReadAhead {
+        ReadAhead { distance, announced: 0, due: 0 }
+    }
+
     /// Call this before reading record `next` of `records`. `place` returns the location of a
     /// record.
     #[inline]
@@ -45,18 +58,22 @@ impl ReadAhead {
         place: impl Fn(&T) -> Location,
     ) {
         while next >= self.due && self.announced < records.len() {
-            let batch = first_batch(records[self.announced..].iter().map(&place));
+            let batch = first_batch(records[self.announced..].iter().map(&place), self.distance);
             self.due = self.announced;
             self.announced += batch.len();
-            announce(segments, batch);
+            announce_parts(segments, parts(batch, self.distance));
         }
     }
 }
 
 /// Starts reading the records at `places`. Ignores those whose segment was removed.
 pub fn announce(segments: &Segments, places: Vec<Location>) {
+    announce_parts(segments, parts(places, MAX_DISTANCE));
+}
+
+fn announce_parts(segments: &Segments, parts: Vec<(Location, Range<u64>)>) {
     let guard = pin();
-    for (first, part) in parts(places) {
+    for (first, part) in parts {
         if let Some(segment) = segments.get(first, &guard) {
             segment.file().will_need(part.start, (part.end - part.start) as usize);
         }
@@ -64,10 +81,10 @@ pub fn announce(segments: &Segments, places: Vec<Location>) {
 }
 
 /// The first of `places` that take about [`BATCH`] bytes in total, and at least one.
-fn first_batch(places: impl Iterator<Item = Location>) -> Vec<Location> {
+fn first_batch(places: impl Iterator<Item = Location>, most: u64) -> Vec<Location> {
     let (mut batch, mut bytes): (Vec<Location>, u64) = (Vec::new(), 0);
     for place in places {
-        let distance = batch.last().and_then(|last| short_distance(*last, place));
+        let distance = batch.last().and_then(|last| short_distance(*last, place, most));
         bytes += distance.unwrap_or(RECORD);
         batch.push(place);
         if bytes >= BATCH {
@@ -78,16 +95,16 @@ fn first_batch(places: impl Iterator<Item = Location>) -> Vec<Location> {
 }
 
 /// The parts of files that hold the records at `places`, each with its first place.
-fn parts(mut places: Vec<Location>) -> Vec<(Location, Range<u64>)> {
+fn parts(mut places: Vec<Location>, most: u64) -> Vec<(Location, Range<u64>)> {
     places.sort_unstable();
-    let runs = places.chunk_by(|place, next| short_distance(*place, *next).is_some());
+    let runs = places.chunk_by(|place, next| short_distance(*place, *next, most).is_some());
     runs.map(|run| (run[0], run[0].offset()..run[run.len() - 1].offset() + RECORD)).collect()
 }
 
 /// The distance between two records if they are close to each other in one segment.
-fn short_distance(from: Location, to: Location) -> Option<u64> {
+fn short_distance(from: Location, to: Location, most: u64) -> Option<u64> {
     let distance = to.offset().checked_sub(from.offset())?;
-    (from.slot() == to.slot() && distance <= MAX_DISTANCE).then_some(distance)
+    (from.slot() == to.slot() && distance <= most).then_some(distance)
 }
 
 #[cfg(test)]
@@ -114,8 +131,8 @@ mod tests {
             (place(1, far), far..far + RECORD),
             (place(2, near), near..near + RECORD),
         ];
-        assert_eq!(parts(places), expected);
-        assert!(parts(Vec::new()).is_empty());
+        assert_eq!(parts(places, MAX_DISTANCE), expected);
+        assert!(parts(Vec::new(), MAX_DISTANCE).is_empty());
     }
 
     #[test]

@@ -77,6 +77,7 @@ pub struct Segment {
     pins: AtomicU64,
     has_deadlines: AtomicBool,
     is_referenced: AtomicBool,
+    is_being_rewritten: AtomicBool,
     replay_start: AtomicU64,
     /// The value of `synced` in the manifest on disk.
     recorded: AtomicU64,
@@ -142,6 +143,7 @@ impl Segment {
             pins: AtomicU64::new(0),
             has_deadlines: AtomicBool::new(false),
             is_referenced: AtomicBool::new(false),
+            is_being_rewritten: AtomicBool::new(false),
             replay_start: AtomicU64::new(0),
         }
     }
@@ -307,6 +309,15 @@ impl Segment {
     /// new.
     pub fn note_referenced(&self) -> bool {
         !self.is_referenced.swap(true, Ordering::AcqRel)
+    }
+
+    /// Whether compaction needs all current records of the segment in the tables of the indexes.
+    pub fn is_being_rewritten(&self) -> bool {
+        self.is_being_rewritten.load(Ordering::SeqCst)
+    }
+
+    pub fn set_being_rewritten(&self, yes: bool) {
+        self.is_being_rewritten.store(yes, Ordering::SeqCst);
     }
 
     /// The offset at which the next opening starts to read records, according to the newest

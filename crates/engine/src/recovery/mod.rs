@@ -187,6 +187,7 @@ pub fn recover_with(
         replicated: Replayed::default(),
         tombstones: Vec::new(),
         overflow: Overflow::default(),
+        displaced_bytes: 0,
     };
     recovery.corruption.extend(outdated.err());
     recovery.adopt(&manifest)?;
@@ -198,6 +199,7 @@ pub fn recover_with(
         };
         recovery.restore(names, checkpoint);
     }
+    segments.check_memory();
     recovery.replay_all(progress)?;
     if options.writers == Writers::Allowed {
         snapshot::check_unchanged(disk, names, &manifest)?;
@@ -231,7 +233,7 @@ fn first_manifest(
     let manifest = Manifest {
         records: Records::Plain,
         store: options.disk.random(),
-        hash_seed: options.disk.random(),
+        hash_seed: options.hash_seed.map_or_else(|| options.disk.random(), |seed| seed.0),
         next_segment: SegmentId(newest + 1),
         next_sequence: Sequence(1),
         origin: if converting { Origin::Kvs1Converting } else { Origin::Native },
@@ -278,6 +280,8 @@ struct Recovery<'a> {
     /// that are read later.
     tombstones: Vec<Tombstone>,
     overflow: Overflow,
+    /// Memory of the entries that were displaced since the last verification.
+    displaced_bytes: u64,
 }
 
 impl Recovery<'_> {
@@ -408,6 +412,7 @@ impl Recovery<'_> {
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<Recovered> {
         let rest = self.replicated.take_rest();
         self.replay_entries(&rest)?;
+        self.verify_displaced()?;
         self.remove_tombstones()?;
         self.segments.set_next_sequence(self.newest.next());
         let (replicas, missing) = std::mem::take(&mut self.replicated).finish();

@@ -154,6 +154,7 @@ impl ReplicatedLog {
                 kind: record.kind,
                 old: None,
                 way: Way::UNKNOWN,
+                is_blind: false,
             };
             if let Some(deadline) = record.expires_at {
                 core.expirer.note(&change, deadline);

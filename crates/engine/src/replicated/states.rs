@@ -61,7 +61,17 @@ impl LockedLogs<'_> {
                 let kind = if effect == Effect::Remove { Kind::Remove } else { Kind::Set };
                 let (hash, location) = (self.contents.hash(key), segment.location(offset));
                 let (old, way) = (None, Way::UNKNOWN);
-                let change = Change { keyspace, hash, location, length, sequence, kind, old, way };
+                let change = Change {
+                    keyspace,
+                    hash,
+                    location,
+                    length,
+                    sequence,
+                    kind,
+                    old,
+                    way,
+                    is_blind: false,
+                };
                 changes.push(change);
             } else {
                 let new = Written {

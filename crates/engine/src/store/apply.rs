@@ -13,8 +13,8 @@ use std::sync::Arc;
 use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::index::{EntryChange, Gate, IndexWriter, change_behind, change_together};
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex};
+use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::commit::Change;
 use crate::log::keys::LogKeys;
 use crate::ordered::{Batch, Way};
@@ -22,7 +22,7 @@ use crate::reclaim::Guard;
 use crate::record::Kind;
 use crate::store::contents::Contents;
 use crate::store::meter::{Replacement, Reporter};
-use crate::store::superseded::superseded;
+use crate::store::superseded::{shared_tags, superseded};
 
 /// Number of changes by which the prefetching of leaves is ahead. In a large batch, the leaves that
 /// the lookup has loaded are no longer in the CPU cache.
@@ -62,8 +62,11 @@ impl Contents {
         }
         let mut indexes = self.lock_indexes(changes.clone().map(|(_, change)| change), guard);
         let mut all_replaced = Vec::with_capacity(superseded.len());
+        let shared = shared_tags(changes.clone().map(|(_, change)| change), &superseded);
         let mut later = changes.clone().map(|(_, change)| change).skip(AHEAD);
-        for ((key, change), is_superseded) in changes.clone().zip(superseded) {
+        for ((key, mut change), is_superseded) in changes.clone().zip(superseded) {
+            // The one entry with this tag may be that of the other key.
+            change.is_blind &= shared.binary_search(&change.hash.tag()).is_err();
             if let Some(later) = later.next().filter(|later| later.way != Way::UNKNOWN) {
                 indexes.iter().for_each(|index| index.prefetch(&later));
             }
@@ -71,6 +74,14 @@ impl Contents {
                 Some(index) if !is_superseded => self.prepare(index, key, &change, guard)?,
                 _ => Replaced::Superseded,
             });
+        }
+        for ((key, change), replaced) in changes.clone().zip(&all_replaced) {
+            if let Replaced::Unread(old) = replaced
+                && let Some(locked) = indexes.iter().find(|it| it.is_of(&change))
+                && let IndexLock::Hashed(index) = &locked.index
+            {
+                index.displace(change.hash, key, *old, &self.keyspaces.backlog.bytes);
+            }
         }
         if self.metering.is_on() {
             let replacements = changes.clone().zip(&all_replaced).filter_map(|((_, it), old)| {
@@ -106,7 +117,10 @@ impl Contents {
         match &keyspace.index {
             KeyIndex::Hashed(index) => {
                 let mut index = index.writer();
-                let replaced = self.replaced(keyspace, &index, key, change, guard)?;
+                let replaced = self.replaced(keyspace, &mut index, key, change, guard)?;
+                if let Replaced::Unread(old) = replaced {
+                    index.displace(change.hash, key, old, &self.keyspaces.backlog.bytes);
+                }
                 report(replaced);
                 replaced.entry_change(change).into_iter().for_each(|it| index.change(it));
                 self.count(change, replaced, guard);
@@ -195,7 +209,7 @@ impl Contents {
     fn replaced(
         &self,
         keyspace: &KeyspaceState,
-        index: &IndexWriter<'_>,
+        index: &mut IndexWriter<'_>,
         key: &[u8],
         change: &Change,
         guard: &Guard,
@@ -204,11 +218,21 @@ impl Contents {
             // The keyspace was cleared, or the range removed, after the record was written.
             return Ok(Replaced::Superseded);
         }
+        if change.is_blind
+            && !self.metering.is_on()
+            && let Some((_, old)) =
+                blind::displaceable(&self.segments, keyspace, (change.hash, key), guard)
+        {
+            return Ok(Replaced::Unread(old));
+        }
         let old = match change.old {
             // If the index still has this location while the thread is pinned, it belongs to the
             // same key.
             Some((old, length)) if index.contains(change.hash, old) => Some((old, length)),
-            _ => self.find(guard, keyspace, change.hash, key)?,
+            _ => {
+                let found = self.find(guard, keyspace, change.hash, key)?;
+                found.inspect(|(old, _)| index.restore_key(change.hash, key, *old))
+            }
         };
         Ok(match old {
             Some((old, _)) if old == change.location => Replaced::Itself,
@@ -223,7 +247,7 @@ impl Contents {
             Replaced::Itself => return,
             Replaced::Superseded if change.kind.gives_value() => segment.add_stale(change.length),
             Replaced::Record(Some(old)) => self.count_replaced(guard, change, old),
-            Replaced::Superseded | Replaced::Record(None) => {}
+            Replaced::Superseded | Replaced::Record(None) | Replaced::Unread(_) => {}
         }
         if change.kind == Kind::Remove {
             segment.add_tombstone(change.length, change.sequence);
@@ -293,17 +317,23 @@ enum Replaced {
     Itself,
     /// The current record of the key and its length, if it has one.
     Record(Option<(Location, u64)>),
+    /// A record that probably belongs to the key. It is counted when it is verified.
+    Unread(Location),
 }
 
 impl Replaced {
     fn replacement(self, change: &Change) -> Replacement {
-        let Replaced::Record(old) = self else { return (None, None) };
+        let old = match self {
+            Replaced::Superseded | Replaced::Itself => return (None, None),
+            Replaced::Record(old) => old.map(|(old, _)| old),
+            Replaced::Unread(old) => Some(old),
+        };
         let new = match change.kind {
             Kind::Set | Kind::Deadline => Some(change.location),
             Kind::Remove => None,
             Kind::Entry | Kind::State | Kind::Dictionary => unreachable!("these are of no key"),
         };
-        (old.map(|(old, _)| old), new)
+        (old, new)
     }
 
     fn entry_change(self, change: &Change) -> Option<EntryChange> {

@@ -20,9 +20,11 @@ use crate::compaction::{Effort, Gathering};
 use crate::disk::return_free_memory;
 use crate::error::Error;
 use crate::expiry;
+use crate::keyspaces::blind;
 use crate::log::{Segment, sections};
 use crate::options::Durability;
 use crate::reclaim;
+use crate::store::contents::Contents;
 use crate::store::core::Core;
 use crate::store::group_commit::{Leader, PanicGuard};
 
@@ -146,6 +148,8 @@ fn maintenance_loop(core: &Core) {
 #[derive(Default)]
 struct Work {
     appended: u64,
+    /// The value of `appended` when an idle store last verified its displaced entries.
+    verified_at: u64,
     rounds: u32,
     idle_rounds: u32,
     sweep: expiry::Sweep,
@@ -210,6 +214,12 @@ impl Work {
         let tolerated = if quiet { TOLERATED_IDLE } else { TOLERATED_BUSY };
         core.contents.segments.clock.update_deviation();
         expiry::record_clock(&core.contents.segments);
+        let Contents { segments, keyspaces, .. } = &*core.contents;
+        if effort == Effort::Idle && std::mem::replace(&mut self.verified_at, appended) != appended
+        {
+            // Keeps counts quick, and the stale bytes exact.
+            let _ = blind::verify_all(segments, keyspaces);
+        }
         self.sweep.step(&core.expirer);
         if core.compactor.lacks_space() {
             // Done first, because a checkpoint needs space too.
@@ -224,6 +234,7 @@ impl Work {
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
             }
+            blind::verify_if_due(segments, keyspaces);
             sections::extend_all(&core.contents.segments);
             let compacted = core.compactor.run_background(effort);
             let has_more = match self.is_gathering {

@@ -12,6 +12,7 @@ use crate::error::{Error, Result};
 use crate::expiry::{self, Removal};
 use crate::ids::{Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
+use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::misses::Misses;
 use crate::log::reserve::Fullness;
@@ -371,10 +372,21 @@ impl KvStore {
 }
 
 impl Keyspace {
+    /// As [`len`](Keyspace::len), but never waits for the device. Rarely it is a little too low.
+    pub fn estimated_len(&self) -> u64 {
+        self.state.index.len()
+    }
+
+    /// Whether [`len`](Keyspace::len) would now have to read records.
+    pub fn len_needs_disk(&self) -> bool {
+        self.state.index.exact_len().is_none()
+    }
+
     /// Number of keys other than `keys`, which must be distinct. Writers wait during the count.
     pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
         let (core, keyspace) = (self.core(), &*self.state);
         core.contents.check_open()?;
+        let _pause = blind::complete(&core.contents.segments, keyspace);
         let (_index, guard) = (keyspace.index.lock(), pin());
         keys.into_iter().try_fold(keyspace.index.len(), |others, key| {
             let found = core.contents.find(&guard, keyspace, core.contents.hash(key), key)?;

@@ -15,6 +15,7 @@
 
 use crate::error::Result;
 use crate::index::{self, TableNumber};
+use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadAhead;
@@ -166,7 +167,7 @@ impl Chunks {
         Chunks {
             keyspace: keyspace.clone(),
             prefix: prefix.to_vec(),
-            chunk_size: CHUNK.max(keyspace.len() as usize / MAX_CHUNKS),
+            chunk_size: CHUNK.max(keyspace.state.index.len() as usize / MAX_CHUNKS),
             next_table: Some(TableNumber::FIRST),
             chunk: Vec::new(),
             next_turn: 0,
@@ -194,7 +195,7 @@ impl Chunks {
         while let Some(table) = self.next_table
             && self.chunk.len() < self.chunk_size
         {
-            let mut entries = index.entries(table);
+            let (mut entries, _) = index.entries_with_displaced(table);
             entries.sort_unstable_by_key(|entry| entry.tag());
             entries.dedup_by_key(|entry| entry.tag());
             self.chunk.extend(entries.into_iter().map(|entry| Turn { table, entry }));
@@ -217,7 +218,15 @@ impl Chunks {
         let read = retry_if_file_gone(|| {
             found.clear();
             let guard = pin();
-            for location in index.locations(&guard, table, entry.tag()) {
+            let (mut locations, displaced) =
+                index.locations_with_displaced(&guard, table, entry.tag());
+            for error in blind::omit_stale(&contents.segments, &mut locations, &displaced, &guard) {
+                if error.is_gone() {
+                    return Err(error);
+                }
+                found.push(Err(error));
+            }
+            for location in locations {
                 let segment = contents.segment(location, &guard);
                 let read = segment.record(&guard, location.offset(), |_, record| {
                     // A key that is removed and set again during the search may be found twice.

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
+use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::{Effect, Operation};
 use crate::store::Entry;
@@ -207,13 +208,16 @@ impl Keyspace {
 
     /// Number of keys. Expired keys count until the store removes them; see
     /// [`sweep_expired`](crate::KvStore::sweep_expired).
+    ///
+    /// If the log exceeds [`memory_budget`](crate::Options::memory_budget), this first reads the
+    /// records that recent sets have replaced, which may take seconds.
     pub fn len(&self) -> u64 {
-        self.state.index.len()
+        blind::len(&self.contents().segments, &self.state)
     }
 
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.state.index.len() == 0 && self.len() == 0
     }
 }
 

@@ -180,7 +180,7 @@ impl KeyspaceChange<'_> {
     fn empty(&mut self, keyspace: &KeyspaceState, last: Sequence) {
         self.appender.in_flight.clear(keyspace.number);
         let guard = pin();
-        let removed = keyspace.clear(last, &guard);
+        let removed = keyspace.clear(last, &self.contents.segments, &guard);
         self.contents.metering.clear(keyspace.number);
         self.abandoned.add(removed, &guard);
     }

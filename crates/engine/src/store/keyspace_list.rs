@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::error::{Error, Result};
 use crate::ids::KeyspaceNumber;
 use crate::keyspaces::KeyspaceState;
+use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::reclaim::pin;
 use crate::store::changes::remove_each_key;
@@ -95,7 +96,8 @@ impl KvStore {
         let all = core.contents.keyspaces.all().into_iter();
         let info = |keyspace: Arc<KeyspaceState>| {
             let name = core.contents.segments.keyspaces(|catalog| catalog.name(keyspace.number))?;
-            Some(KeyspaceInfo { name, kind: keyspace.kind, len: keyspace.index.len() })
+            let len = blind::len(&core.contents.segments, &keyspace);
+            Some(KeyspaceInfo { name, kind: keyspace.kind, len })
         };
         all.filter_map(info).collect()
     }

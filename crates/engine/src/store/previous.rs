@@ -10,11 +10,13 @@
 use crate::error::Result;
 use crate::ids::Location;
 use crate::index::KeyHash;
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::{KeyIndex, first_confirmed};
+use crate::keyspaces::{KeyspaceState, blind};
+use crate::log::Segment;
 use crate::log::segment::MappedRecords;
 use crate::ordered::{Search, Tree, Way};
 use crate::reclaim::Guard;
+use crate::replicated::tables::Replicas;
 use crate::store::contents::{Contents, retry_if_file_gone};
 
 /// What the index has for a key before a write.
@@ -24,10 +26,34 @@ pub struct Previous {
     /// The location and length of its record, if it has one.
     pub record: Option<(Location, u64)>,
     pub way: Way,
+    /// Whether nothing was read. The key may then have a record although `record` is `None`.
+    pub is_blind: bool,
+}
+
+impl Previous {
+    pub fn unread(hash: KeyHash) -> Previous {
+        Previous { hash, record: None, way: Way::UNKNOWN, is_blind: true }
+    }
 }
 
 /// A key with its keyspace and its hash.
 pub type Wanted<'a> = (&'a KeyspaceState, KeyHash, &'a [u8]);
+
+/// The record that a set of a key need not read now, with its segment.
+#[inline]
+pub fn displaceable<'g>(
+    contents: &'g Contents,
+    replicas: &Replicas,
+    guard: &'g Guard,
+    (keyspace, hash, key): Wanted<'_>,
+) -> Option<(&'g Segment, Location)> {
+    let segments = &*contents.segments;
+    let is_allowed = segments.memory.is_exceeded()
+        && !contents.keyspaces.backlog.is_full(segments)
+        && !contents.metering.is_on()
+        && !replicas.in_use();
+    is_allowed.then(|| blind::displaceable(segments, keyspace, (hash, key), guard))?
+}
 
 /// Finds the record of one key.
 ///
@@ -37,7 +63,7 @@ pub type Wanted<'a> = (&'a KeyspaceState, KeyHash, &'a [u8]);
 pub fn find(contents: &Contents, guard: &Guard, wanted: Wanted<'_>) -> Result<Previous> {
     let (keyspace, hash, key) = wanted;
     let record = retry_if_file_gone(|| contents.find(guard, keyspace, hash, key))?;
-    Ok(Previous { hash, record, way: Way::UNKNOWN })
+    Ok(Previous { hash, record, way: Way::UNKNOWN, is_blind: false })
 }
 
 /// Finds the records of up to [`PREFETCHED`](crate::ordered::PREFETCHED) keys, and adds them to
@@ -95,5 +121,6 @@ fn confirm(
         length = found.map_or(0, |found| found.length);
         Ok::<_, crate::Error>(found.is_some())
     })?;
-    Ok(Previous { hash, record: location.map(|location| (location, length)), way: search.way })
+    let record = location.map(|location| (location, length));
+    Ok(Previous { hash, record, way: search.way, is_blind: false })
 }

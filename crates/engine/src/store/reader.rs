@@ -132,6 +132,19 @@ impl Reader<'_> {
         self.keyspace.contents().request(&self.keyspace.state, key, &self.guard);
     }
 
+    /// Whether a plain set of `key` would now have to wait for the device. It need not if the old
+    /// record is in memory, or if it can be read later. Notes no miss.
+    pub fn set_needs_disk(&self, key: &[u8]) -> bool {
+        let (contents, replicas) = (self.keyspace.contents(), &self.keyspace.core().replicas);
+        let wanted = (&*self.keyspace.state, contents.hash(key), key);
+        let is_cold = |location: crate::ids::Location| {
+            let segment = contents.segment(location, &self.guard);
+            Ok::<_, ()>(!segment.is_resident(&self.guard, location.offset()))
+        };
+        super::previous::displaceable(contents, replicas, &self.guard, wanted).is_none()
+            && wanted.0.index.find(&self.guard, wanted.1, key, is_cold) != Ok(None)
+    }
+
     /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.
     pub fn is_short(&self, key: &[u8], bytes: u64) -> bool {
         let (contents, mut is_short) = (self.keyspace.contents(), false);

@@ -12,10 +12,11 @@
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis, ValueTag};
-use crate::index::{Entry, Index, TableNumber};
+use crate::index::{Displaced, Entry, Index, TableNumber};
+use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::reclaim::pin;
+use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::Keyspace;
 use crate::store::reader::EntryRef;
@@ -91,7 +92,9 @@ impl Keyspace {
         {
             let guard = pin();
             let count = (count - visited).min(MAX_AT_ONCE);
-            let (places, behind) = locations_from(self.hashed_index()?, from, count);
+            let (places, Scanned { next: behind, corruption: unreadable }) =
+                self.locations_from(from, count, &guard)?;
+            corruption = corruption.or(unreadable);
             contents.announce(&self.state, &places, &guard);
             for location in &places {
                 let segment = contents.segment(*location, &guard);
@@ -123,8 +126,8 @@ impl Keyspace {
         let contents = self.contents();
         contents.check_open()?;
         let guard = pin();
-        let (mut places, next) =
-            locations_from(self.hashed_index()?, position, count.clamp(1, MAX_AT_ONCE));
+        let (mut places, Scanned { next, .. }) =
+            self.locations_from(position, count.clamp(1, MAX_AT_ONCE), &guard)?;
         places.retain(|location| contents.segment(*location, &guard).usage().expiring > 0);
         contents.announce(&self.state, &places, &guard);
         for location in places {
@@ -156,8 +159,8 @@ impl Keyspace {
         let contents = self.contents();
         contents.check_open()?;
         let guard = pin();
-        let (places, next) =
-            locations_from(self.hashed_index()?, position, count.clamp(1, MAX_AT_ONCE));
+        let (places, Scanned { next, .. }) =
+            self.locations_from(position, count.clamp(1, MAX_AT_ONCE), &guard)?;
         contents.announce(&self.state, &places, &guard);
         for location in places {
             let (segment, offset) = (contents.segment(location, &guard), location.offset());
@@ -176,6 +179,22 @@ impl Keyspace {
         Ok(next)
     }
 
+    /// As [`locations_from`], without stale records.
+    fn locations_from(
+        &self,
+        position: ScanPosition,
+        count: usize,
+        guard: &Guard,
+    ) -> Result<(Vec<Location>, Scanned)> {
+        let (contents, mut displaced) = (self.contents(), Vec::new());
+        let (mut places, next) =
+            locations_from(self.hashed_index()?, position, count, &mut displaced);
+        let unread: Vec<_> = displaced.iter().map(|displaced| displaced.entry.location()).collect();
+        contents.announce(&self.state, &unread, guard);
+        let errors = blind::omit_stale(&contents.segments, &mut places, &displaced, guard);
+        Ok((places, Scanned { next, corruption: errors.into_iter().next() }))
+    }
+
     /// The index of a hashed keyspace.
     fn hashed_index(&self) -> Result<&Index> {
         match &self.state.index {
@@ -184,12 +203,16 @@ impl Keyspace {
         }
     }
 
-    /// A random key. All keys have the same chance. `None` if the store is empty. `random` returns
-    /// random numbers.
+    /// A random key. All keys have the same chance, except for the rare ones whose entries are
+    /// displaced. `None` if the store is empty. `random` returns random numbers.
     pub fn random_key(&self, mut random: impl FnMut() -> u64) -> Result<Option<Vec<u8>>> {
         const TRIES: usize = 100;
         for _ in 0..TRIES {
-            let Some(number) = random().checked_rem(self.len()) else { return Ok(None) };
+            let len = match self.state.index.len() {
+                0 => self.len(),
+                len => len,
+            };
+            let Some(number) = random().checked_rem(len) else { return Ok(None) };
             let guard = pin();
             // A key may have been removed since `len` was called.
             let location = match &self.state.index {
@@ -210,18 +233,20 @@ impl Keyspace {
 }
 
 /// The locations of the next `count` entries from `position` on, together with all others that have
-/// the tag of the last one. Also returns the next position, or `None` at the end.
+/// the tag of the last one. Also returns the next position, or `None` at the end. Adds the
+/// displaced ones among them to `displaced`.
 fn locations_from(
     index: &Index,
     position: ScanPosition,
     count: usize,
+    displaced: &mut Vec<Displaced>,
 ) -> (Vec<Location>, Option<ScanPosition>) {
     let (mut found, mut next) = (Vec::new(), Some(position));
     while let Some(from) = next
         && found.len() < count
         && let Some(table) = TableNumber::new(from.table())
     {
-        let mut entries = index.entries(table);
+        let (mut entries, mut unread) = index.entries_with_displaced(table);
         entries.retain(|entry| entry.tag().bits() >= from.tag());
         entries.sort_unstable_by_key(|entry| entry.tag());
         let taken = whole_tags(&entries, count - found.len());
@@ -229,6 +254,9 @@ fn locations_from(
             Some(entry) => Some(ScanPosition::at(table, entry.tag().bits())),
             None => index.table_after(table).map(|table| ScanPosition::at(table, 0)),
         };
+        let end = entries.get(taken).map_or(u64::MAX, |entry| entry.tag().bits());
+        unread.retain(|displaced| (from.tag()..end).contains(&displaced.entry.tag().bits()));
+        displaced.append(&mut unread);
         found.extend(entries[..taken].iter().map(|entry| entry.location()));
     }
     (found, next)

@@ -9,7 +9,8 @@ use crate::store::core::Core;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct Stats {
-    /// Number of keys in all keyspaces, including expired ones that were not yet removed.
+    /// Number of keys in all keyspaces, including expired ones that were not yet removed. If the
+    /// log exceeds the memory budget, this and the stale bytes may be too low for a while.
     pub keys: u64,
     /// Current records.
     pub live_bytes: u64,

@@ -2,7 +2,7 @@
 //! Uses a small hash table, as most batches are small.
 
 use crate::ids::KeyspaceNumber;
-use crate::index::KeyHash;
+use crate::index::{KeyHash, Tag};
 use crate::log::commit::Change;
 
 /// Whether each change is replaced by a later one of the same key. Empty for a single change.
@@ -29,6 +29,17 @@ pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone)
     superseded
 }
 
+/// The tags that several keys of a batch have, sorted. Empty if no change is blind.
+pub fn shared_tags(changes: impl Iterator<Item = Change> + Clone, superseded: &[bool]) -> Vec<Tag> {
+    if !changes.clone().any(|change| change.is_blind) {
+        return Vec::new();
+    }
+    let applied = changes.zip(superseded).filter(|(_, is_superseded)| !**is_superseded);
+    let mut tags: Vec<Tag> = applied.map(|(change, _)| change.hash.tag()).collect();
+    tags.sort_unstable();
+    tags.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -46,7 +57,17 @@ mod tests {
                 let hash = KeyHash::of(HashSeed(1), key.as_bytes());
                 let (length, sequence, kind) = (1, Sequence(1), Kind::Set);
                 let (old, way) = (None, Way::UNKNOWN);
-                let change = Change { keyspace, hash, location, length, sequence, kind, old, way };
+                let change = Change {
+                    keyspace,
+                    hash,
+                    location,
+                    length,
+                    sequence,
+                    kind,
+                    old,
+                    way,
+                    is_blind: false,
+                };
                 (key.as_bytes(), change)
             };
             superseded(keys.iter().map(change))

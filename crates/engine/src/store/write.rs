@@ -22,7 +22,7 @@ use crate::replicated::tables::Replicas;
 use crate::store::contents::Contents;
 use crate::store::deadline::{DeadlineDraft, HeldValues};
 use crate::store::group_commit::Committer;
-use crate::store::previous::{self, Previous};
+use crate::store::previous::{self, Previous, Wanted};
 use crate::store::requirement::{Checked, Requirements};
 use crate::store::syncer::Syncer;
 
@@ -255,7 +255,7 @@ impl BatchWriter {
 
     /// Looks up the current records of the keys before the appender is locked. This detects
     /// corruption while the write can still be refused, and loads the needed data into the CPU
-    /// cache.
+    /// cache. A set may skip a record that is not in memory, see [`blind`](crate::keyspaces::blind).
     pub(super) fn look_up(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<Lookup> {
         let keys = self.find_all(guard, operations)?;
         let held = |(number, operation): (usize, &Operation<'_>)| {
@@ -268,20 +268,33 @@ impl BatchWriter {
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
         let contents = &*self.contents;
         let keyspace_of = |operation: &Operation<'_>| contents.keyspace(operation.keyspace, guard);
+        let is_blind = |operation: &Operation<'_>, wanted: Wanted<'_>| {
+            matches!(operation.effect, Effect::Set { .. })
+                && previous::displaceable(contents, &self.replicas, guard, wanted)
+                    .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
+        };
         if let [operation] = operations {
             let wanted = (keyspace_of(operation)?, contents.hash(operation.key), operation.key);
+            if is_blind(operation, wanted) {
+                return Ok(SeenKeys::One(Previous::unread(wanted.1)));
+            }
             return previous::find(contents, guard, wanted).map(SeenKeys::One);
         }
         let mut found = Vec::with_capacity(operations.len());
         let mut wanted = Vec::with_capacity(operations.len().min(PREFETCHED));
         for operations in operations.chunks(PREFETCHED) {
             wanted.clear();
-            for operation in operations {
+            let mut unread = Vec::new();
+            for (number, operation) in operations.iter().enumerate() {
                 let (keyspace, hash) = (keyspace_of(operation)?, contents.hash(operation.key));
                 keyspace.index.touch(guard, hash);
-                wanted.push((keyspace, hash, operation.key));
+                match (keyspace, hash, operation.key) {
+                    key if is_blind(operation, key) => unread.push((found.len() + number, hash)),
+                    key => wanted.push(key),
+                }
             }
             previous::find_together(contents, guard, &wanted, &mut found)?;
+            unread.into_iter().for_each(|(at, hash)| found.insert(at, Previous::unread(hash)));
         }
         Ok(SeenKeys::Many(found))
     }
@@ -306,7 +319,7 @@ impl BatchWriter {
         let mut user_bytes = 0;
         let note = |number: usize, segment: &Arc<Segment>, placed: Placed| {
             let operation = &operations[number];
-            let Previous { hash, record: old, way } = seen.keys.get(number);
+            let Previous { hash, record: old, way, is_blind } = seen.keys.get(number);
             let (kind, value, expires_at) = match operation.effect {
                 Effect::Set { value, expires_at, .. } => {
                     segment.add_expiring(u64::from(expires_at.is_some()));
@@ -329,6 +342,7 @@ impl BatchWriter {
                 kind,
                 old,
                 way,
+                is_blind,
             };
             if let Some(deadline) = expires_at {
                 self.expirer.note(&change, deadline);

@@ -17,6 +17,7 @@ pub mod run;
 pub mod store;
 pub mod workloads;
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,7 +42,14 @@ pub fn tiny() -> Options {
 
 /// The options of all tests.
 pub fn options(disk: &SimDisk, durability: Durability) -> Options {
-    tiny().durability(durability).disk(Arc::new(disk.clone()))
+    let options = tiny().durability(durability).disk(Arc::new(disk.clone()));
+    if IS_COLD.get() { options.memory_budget(0).colliding_hashes() } else { options }
+}
+
+thread_local! {
+    /// Whether hashes collide in the test on this thread, and all pages are evicted before each step.
+    /// Sets are then blind.
+    pub static IS_COLD: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether the long version of the tests was asked for.

@@ -8,7 +8,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Expected, Options, Result, SetOptions, WriteBatch};
 
 use super::model::{History, Step};
-use super::{KvStore, STORE, options};
+use super::{IS_COLD, KvStore, STORE, options};
 
 /// How far a run came.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -54,6 +54,9 @@ pub fn run(
     let mut rested = Duration::ZERO;
     for (index, step) in history.steps.iter().enumerate() {
         progress.in_flight = true;
+        if IS_COLD.get() {
+            disk.evict_pages();
+        }
         let (contents, now) = (&history.after[index], disk.wall_clock());
         let writes = step.apply(&mut contents.clone(), now);
         let segments = store.stats().segments;

@@ -163,6 +163,19 @@ pub fn deadlines() -> Vec<Step> {
     script.end()
 }
 
+/// For stores with colliding hashes: sets of new keys and of old ones, each followed by something that
+/// must cope with displaced entries.
+pub fn collisions() -> Vec<Step> {
+    let mut script = Script::new();
+    for number in 0..5 {
+        script.set(number, 800);
+    }
+    script.step(Step::Checkpoint).set(5, 30).set(6, 30).set(0, 30).set(7, 30).remove(5);
+    script.step(Step::Checkpoint).set(8, 30).set_for(9, 30, 10).remove(1).batch(&[2, 10], &[6], 30);
+    script.step(Step::Reopen).set(11, 30).set(3, 30).advance(20).step(Step::Compact).set(4, 30);
+    script.end()
+}
+
 /// A longer mix of all, chosen by a fixed series of numbers.
 pub fn long(steps: usize, seed: u64) -> Vec<Step> {
     let mut script = Script::new();

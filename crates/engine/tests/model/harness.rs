@@ -27,6 +27,8 @@ pub struct Setup {
     /// If it is limited, all pages are evicted before each operation.
     pub memory_budget: u64,
     pub compression: Compression,
+    /// Whether the hashes of keys collide.
+    pub collides: bool,
 }
 
 /// What the store runs on.
@@ -138,7 +140,10 @@ impl Harness {
                 self.check_popped(self.keyspace().pop_last(), last);
             }
             Operation::Get(key) => self.compare_key(*key),
-            Operation::Iterate => self.compare(),
+            Operation::Iterate => {
+                self.compare();
+                self.compare_counts();
+            }
             Operation::IteratePrefix => self.compare_prefix(),
             Operation::Export => self.compare_export(),
             Operation::Checkpoint => self.store.checkpoint().unwrap(),
@@ -428,7 +433,16 @@ impl Harness {
         if self.keyspace().kind() == Keyspace::ordered() {
             self.compare_order(&live);
         }
-        let keys = live.len() as u64..=self.reference.most_keys();
+        // Counting verifies all blind writes, which later operations should meet.
+        if self.setup.memory_budget == u64::MAX {
+            self.compare_counts();
+        }
+    }
+
+    fn compare_counts(&self) {
+        // Counts the keys of all keyspaces, so that the stale bytes are exact.
+        self.store.keyspaces();
+        let keys = self.reference.live(self.now).len() as u64..=self.reference.most_keys();
         assert!(
             keys.contains(&self.keyspace().len()),
             "{} is not in {keys:?}",
@@ -487,17 +501,20 @@ impl Harness {
 
     fn compare_all(&self) {
         self.compare();
+        self.compare_counts();
         self.compare_export();
         self.verify();
     }
 }
 
 fn keyspace(store: &KvStore, number: usize) -> Keyspace {
-    let (name, all) = (KEYSPACES[number], store.keyspaces());
+    let name = KEYSPACES[number];
     let new = if name == "two" { Keyspace::ordered() } else { Keyspace::hashed() };
-    // An exchange of names also exchanges the kinds.
-    let kind = all.iter().find(|info| info.name == name).map_or(new, |info| info.kind);
-    store.keyspace(name, kind).unwrap()
+    match store.keyspace(name, new) {
+        // An exchange of names also exchanges the kinds.
+        Err(Error::KeyspaceKind { actual, .. }) => store.keyspace(name, actual).unwrap(),
+        opened => opened.unwrap(),
+    }
 }
 
 fn open(machine: &Machine, setup: Setup, directory: &Path) -> KvStore {
@@ -508,6 +525,7 @@ fn open(machine: &Machine, setup: Setup, directory: &Path) -> KvStore {
         .memory_budget(setup.memory_budget)
         .compression(setup.compression)
         .disk(machine.disk());
+    let options = if setup.collides { options.colliding_hashes() } else { options };
     KvStore::open_with(directory, options).unwrap()
 }
 

@@ -57,11 +57,12 @@ fn setup() -> impl Strategy<Value = Setup> {
             segment_size,
             memory_budget,
             compression,
+            collides: false,
         },
     )
 }
 
-fn run(machine: fn(Reads) -> Machine, cases: u32, operations: usize) {
+fn run(machine: fn(Reads) -> Machine, adjust: fn(Setup) -> Setup, cases: u32, operations: usize) {
     let mut config = Config { failure_persistence: None, ..Config::default() };
     // The usual variable asks for more (or fewer) than every run of the tests can afford.
     if std::env::var_os("PROPTEST_CASES").is_none() {
@@ -70,7 +71,7 @@ fn run(machine: fn(Reads) -> Machine, cases: u32, operations: usize) {
     let operations = prop::collection::vec(operation::operation(), 1..operations);
     TestRunner::new(config)
         .run(&(setup(), operations), |(setup, operations)| {
-            let mut harness = Harness::open(machine(setup.reads), setup);
+            let mut harness = Harness::open(machine(setup.reads), adjust(setup));
             for operation in &operations {
                 harness.perform(operation);
             }
@@ -84,10 +85,15 @@ fn run(machine: fn(Reads) -> Machine, cases: u32, operations: usize) {
 
 #[test]
 fn agrees_with_a_map_on_the_simulated_disk() {
-    run(Machine::simulated, 150, 120);
+    run(Machine::simulated, |setup| setup, 150, 120);
+}
+
+#[test]
+fn agrees_with_a_map_if_hashes_collide_and_sets_are_blind() {
+    run(Machine::simulated, |setup| Setup { collides: true, memory_budget: 0, ..setup }, 150, 120);
 }
 
 #[test]
 fn agrees_with_a_map_on_the_real_disk() {
-    run(|_| Machine::real(), 15, 60);
+    run(|_| Machine::real(), |setup| setup, 15, 60);
 }

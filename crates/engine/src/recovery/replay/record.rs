@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_unreadable};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
-use crate::index::KeyHash;
+use crate::index::{Displaced, EntryChange, KeyHash};
+use crate::keyspaces::blind::{self, Backlog};
 use crate::keyspaces::catalog::KeyspaceKind;
+use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
 use crate::log::keys::LogKeys;
 use crate::manifest::Role;
 use crate::reclaim::{Guard, pin};
 use crate::record::{Kind, Record, ValuePlace};
-use crate::recovery::{Recovery, Tombstone};
+use crate::recovery::{OnCorruption, Recovery, Tombstone};
 use crate::replicated::replay::Coverage;
 
 impl Recovery<'_> {
@@ -43,6 +45,9 @@ impl Recovery<'_> {
         }
         let location = segment.location(offset);
         let hash = KeyHash::of(self.segments.hash_seed, record.key);
+        if !is_counted && self.displace(record, hash, location)? {
+            return Ok(());
+        }
         let old = match self.newest_of(record, hash, location) {
             Ok(old) => old,
             Err(error) if error.is_corruption() => {
@@ -97,6 +102,43 @@ impl Recovery<'_> {
             self.tombstones.push(Tombstone { keyspace, hash, key, location });
         }
         Ok(())
+    }
+
+    /// Applies a set without reading the record that it replaces, if the log exceeds memory and
+    /// that record is known to be older. Returns whether it did.
+    fn displace(&mut self, record: &Record<'_>, hash: KeyHash, location: Location) -> Result<bool> {
+        if !self.segments.memory.is_exceeded()
+            || record.kind != Kind::Set
+            || self.on_corruption == OnCorruption::Skip
+            || self.checkpointed.is_none_or(|newest| record.sequence <= newest)
+        {
+            return Ok(false);
+        }
+        if self.displaced_bytes >= Backlog::limit(&self.segments) {
+            self.verify_displaced()?;
+        }
+        let guard = pin();
+        let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(false) };
+        let found = blind::displaceable(&self.segments, keyspace, (hash, record.key), &guard);
+        // A record that is replayed may be newer, or a tombstone.
+        let found = found.filter(|(segment, old)| {
+            self.checkpoint.get(&segment.id).is_some_and(|it| old.offset() < it.replay_start())
+        });
+        let (Some((_, old)), KeyIndex::Hashed(index)) = (found, &keyspace.index) else {
+            return Ok(false);
+        };
+        let mut index = index.writer();
+        index.displace(hash, record.key, old, &self.keyspaces.backlog.bytes);
+        index.change(EntryChange { hash, old: Some(old), new: Some(location) });
+        self.displaced_bytes += Displaced::bytes(record.key);
+        Ok(true)
+    }
+
+    /// Verifies the displaced entries. Those with unreadable records stay displaced: the writes
+    /// that replaced them may have been acknowledged without reading them.
+    pub(in crate::recovery) fn verify_displaced(&mut self) -> Result<()> {
+        self.displaced_bytes = 0;
+        unless_unreadable(blind::verify_all(&self.segments, &self.keyspaces).map(drop))
     }
 
     /// Reports corruption if the manifest does not name the keyspace of a record.

@@ -44,6 +44,8 @@ pub struct FormerEntries {
     changed: HashSet<KeyHash>,
     /// The keys with these hashes.
     changed_keys: BTreeSet<Vec<u8>>,
+    /// Whether the displaced entries of the index were verified.
+    is_verified: bool,
 }
 
 /// What an entry in a chunk is.
@@ -55,7 +57,7 @@ enum Found {
 
 impl FormerEntries {
     pub fn new(snapshot: &Snapshot, keyspace: &Keyspace, prefix: &[u8]) -> FormerEntries {
-        let len = snapshot.len(keyspace).unwrap_or(0);
+        let len = snapshot.find(keyspace).ok().flatten().map_or(0, |former| former.len);
         FormerEntries {
             snapshot: snapshot.clone(),
             keyspace: keyspace.clone(),
@@ -69,6 +71,7 @@ impl FormerEntries {
             read_ahead: ReadAhead::default(),
             changed: HashSet::new(),
             changed_keys: BTreeSet::new(),
+            is_verified: false,
         }
     }
 
@@ -113,6 +116,9 @@ impl FormerEntries {
     fn load_chunk(&mut self) -> Result<()> {
         self.snapshot.check()?;
         let former = self.snapshot.find(&self.keyspace)?;
+        if !std::mem::replace(&mut self.is_verified, true) {
+            former.into_iter().try_for_each(|former| self.snapshot.verify_displaced(former))?;
+        }
         let Some((index, start)) = former.and_then(|it| match (&it.state.index, &it.version) {
             (KeyIndex::Hashed(index), FormerIndex::Hashed(start)) => Some((index, *start)),
             _ => None,

@@ -20,6 +20,7 @@ impl Snapshot {
     ) -> Result<(Vec<Location>, Vec<Error>)> {
         let Some(former) = self.find(keyspace)? else { return Ok(Default::default()) };
         let (mut locations, mut failed) = (Vec::with_capacity(former.len as usize), Vec::new());
+        failed.extend(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 locations.extend(tree.view_of(kept, &pin()).cursor(0));

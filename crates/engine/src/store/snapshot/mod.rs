@@ -25,9 +25,9 @@ use super::{Entry, Keyspace, Open};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
 use crate::index::{Former, Index};
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_order};
+use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::keys::LogKeys;
 use crate::options::Maintenance;
 use crate::ordered::KeptVersion;
@@ -87,7 +87,10 @@ struct Begun {
 /// A keyspace as it was.
 struct FormerKeyspace {
     state: Arc<KeyspaceState>,
+    /// Without the keys whose entries were displaced.
     len: u64,
+    /// Number of displaced entries that had been restored. `None` if no entry was displaced.
+    restored: Option<u64>,
     version: FormerIndex,
 }
 
@@ -119,6 +122,7 @@ impl Snapshot {
         let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| FormerKeyspace {
             state: Arc::clone(state),
             len: state.index.len(),
+            restored: state.index.exact_len().is_none().then(|| state.index.restored()),
             version: match (lock, &state.index) {
                 (_, KeyIndex::Ordered(tree)) => FormerIndex::Ordered(tree.keep()),
                 (IndexLock::Hashed(index), _) => {
@@ -175,9 +179,14 @@ impl Snapshot {
     /// Number of keys. Includes keys that had expired, but were not removed yet.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// [`Error::OtherStore`]. Those of reads, if it reads records as [`Keyspace::len`] does.
     pub fn len(&self, keyspace: &Keyspace) -> Result<u64> {
-        Ok(self.find(keyspace)?.map_or(0, |former| former.len))
+        let Some(former) = self.find(keyspace)? else { return Ok(0) };
+        let Some(before) = former.restored else { return Ok(former.len) };
+        self.verify_displaced(former)?;
+        // Nothing is displaced during a snapshot, so it has all keys that were restored since.
+        let restored = former.state.index.restored() - before;
+        self.check().map(|()| former.len + restored)
     }
 
     /// Whether there are no keys.
@@ -248,6 +257,15 @@ impl Snapshot {
     pub(super) fn check_store(&self, keyspace: &Keyspace) -> Result<()> {
         let is_same = Arc::ptr_eq(&self.0.open, &keyspace.open);
         if is_same { Ok(()) } else { Err(Error::OtherStore) }
+    }
+
+    /// Ensures that the tables of an index have all keys.
+    fn verify_displaced(&self, former: &FormerKeyspace) -> Result<()> {
+        if former.restored.is_some() {
+            self.check()?;
+            blind::verify_keyspace(&self.contents().segments, &former.state)?;
+        }
+        Ok(())
     }
 
     /// The keyspace as it was. `None` if it did not exist.
@@ -380,7 +398,7 @@ fn locate_hashed(
     is_of_key: impl Fn(Location) -> Result<bool>,
 ) -> Result<Option<Location>> {
     let hash = contents.hash(key);
-    let now = index.find(guard, hash, &is_of_key);
+    let now = index.find_key(guard, hash, key, &is_of_key);
     loop {
         match index.former(start, hash) {
             Former::Unchanged => return now,

@@ -1,0 +1,283 @@
+//! Blind writes in stores whose keys collide. Here: reads and writes.
+
+mod maintenance;
+mod threads;
+
+use std::sync::Arc;
+
+use super::*;
+use crate::disk::sim::{CrashPlan, SimDisk};
+use crate::ids::{Sequence, ShardId};
+use crate::index::HashSeed;
+use crate::options::{Durability, Options};
+use crate::store::contents::Contents;
+use crate::store::meter::{Meter, Weighed, Weight};
+use crate::{KeyspaceNumber, KvStore, ScanPosition, ScanStatus, ValueTag, WriteBatch};
+
+fn options(disk: &SimDisk) -> Options {
+    Options::tiny().memory_budget(0).durability(Durability::Os).disk(Arc::new(disk.clone()))
+}
+
+fn open(disk: &SimDisk) -> KvStore {
+    KvStore::open_with("/store", options(disk).colliding_hashes()).unwrap()
+}
+
+fn after_kill(disk: &SimDisk) -> KvStore {
+    open(&disk.crashed_image(CrashPlan::KillProcess))
+}
+
+/// Keys with the same hash.
+pub(crate) fn twins() -> [String; 3] {
+    let hash = |key: &str| KeyHash::of(HashSeed::COLLIDING, key.as_bytes());
+    let mut keys = (0..).map(|n| format!("key-{n}")).filter(|key| hash(key) == hash("key-0"));
+    std::array::from_fn(|_| keys.next().unwrap())
+}
+
+/// A store in which `key` has the value "old", in a sealed segment that is not in memory.
+pub(crate) fn with_cold(key: &str) -> (SimDisk, KvStore) {
+    let disk = SimDisk::new();
+    let store = open(&disk);
+    store.set(key, "stale").unwrap();
+    store.set(key, "old").unwrap();
+    store.core().log_end.lock().retire_active_if_used();
+    store.core().syncer.seal_filled().unwrap();
+    store.checkpoint().unwrap();
+    disk.evict_pages();
+    (disk, store)
+}
+
+/// A store in which `writer` with the value "new" has displaced the entry of `owner`.
+fn with_displaced(owner: &str, writer: &str) -> (SimDisk, KvStore) {
+    let (disk, store) = with_cold(owner);
+    let before = disk.cold_reads();
+    assert!(!store.reader().set_needs_disk(writer.as_bytes()));
+    store.set(writer, "new").unwrap();
+    assert_eq!((displaced(&store), disk.cold_reads()), (1, before));
+    (disk, store)
+}
+
+fn displaced(store: &KvStore) -> usize {
+    let KeyIndex::Hashed(index) = &store.contents().keyspaces.default_keyspace().index else {
+        unreachable!("the default keyspace is hashed")
+    };
+    let mut count = 0;
+    index.each_displaced(|_, _| count += 1);
+    count
+}
+
+fn value(store: &KvStore, key: &str) -> Option<String> {
+    store.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
+}
+
+/// The values of `entries`, sorted and joined.
+fn values(entries: impl Iterator<Item = Result<crate::Entry>>) -> String {
+    let mut values: Vec<_> = entries.map(|entry| entry.unwrap().value).collect();
+    values.sort();
+    String::from_utf8(values.join(&b' ')).unwrap()
+}
+
+#[test]
+fn a_displaced_key_is_read() {
+    let [a, b, c] = twins();
+    let (_disk, store) = with_displaced(&a, &b);
+    assert_eq!(value(&store, &a).as_deref(), Some("old"));
+    assert_eq!(value(&store, &b).as_deref(), Some("new"));
+    assert_eq!(value(&store, &c), None);
+    assert!(store.remove(&b).unwrap());
+    assert_eq!(value(&store, &a).as_deref(), Some("old"));
+}
+
+#[test]
+fn a_removed_key_does_not_find_its_displaced_record() {
+    let [a, ..] = twins();
+    let (_disk, store) = with_displaced(&a, &a);
+    assert!(store.remove(&a).unwrap());
+    assert_eq!((value(&store, &a), displaced(&store)), (None, 1));
+    assert_eq!(store.len(), 0);
+}
+
+#[test]
+fn a_displaced_key_is_set_and_removed() {
+    let [a, b, _] = twins();
+    let (disk, store) = with_displaced(&a, &b);
+    disk.evict_pages();
+    assert!(store.reader().set_needs_disk(a.as_bytes()));
+    store.set(&a, "newer").unwrap();
+    assert_eq!((values(store.iter()).as_str(), store.len()), ("new newer", 2));
+
+    let (_disk, store) = with_displaced(&a, &b);
+    assert!(store.remove(&a).unwrap());
+    assert_eq!((values(store.iter()).as_str(), store.len()), ("new", 1));
+}
+
+#[test]
+fn one_of_two_entries_is_not_displaced() {
+    let [a, b, _] = twins();
+    for key in [&a, &b] {
+        let (disk, store) = with_displaced(&a, &b);
+        assert_eq!(store.len(), 2);
+        disk.evict_pages();
+        store.set(key, "newer").unwrap();
+        assert_eq!((displaced(&store), store.len()), (0, 2));
+    }
+}
+
+#[test]
+fn a_batch_displaces_only_what_its_other_keys_do_not_need() {
+    let [a, b, _] = twins();
+    let (_disk, store) = with_cold(&a);
+    store.write(WriteBatch::new().set(&b, "b").set(&a, "a")).unwrap();
+    assert_eq!((values(store.iter()).as_str(), store.len()), ("a b", 2));
+
+    let (_disk, store) = with_cold(&a);
+    store.write(WriteBatch::new().set(&b, "first").set(&b, "b")).unwrap();
+    assert_eq!((displaced(&store), values(store.iter()).as_str()), (1, "b old"));
+}
+
+#[test]
+fn counts_include_a_displaced_key() {
+    let [a, b, _] = twins();
+    let counts: [fn(&KvStore) -> u64; 6] = [
+        |store| store.len(),
+        |store| Waiting::Refused.during(|| store.len()),
+        |store| store.len_without([]).unwrap(),
+        |store| store.keyspaces()[0].len,
+        |store| u64::from(!store.is_empty()),
+        |store| u64::from(store.random_key(|| 0).unwrap().is_some()),
+    ];
+    for count in counts {
+        let (disk, store) = with_displaced(&a, &b);
+        store.remove(&b).unwrap();
+        disk.evict_pages();
+        assert!(store.len_needs_disk() && store.estimated_len() == 0);
+        assert_eq!(count(&store), 1);
+        assert!(!store.len_needs_disk());
+    }
+}
+
+#[test]
+fn scans_show_a_displaced_key_and_no_stale_record() {
+    let [a, b, _] = twins();
+    for (writer, is_removed, expected) in
+        [(&b, false, "new old"), (&b, true, "old"), (&a, false, "new"), (&a, true, "")]
+    {
+        let (_disk, store) = with_displaced(&a, writer);
+        if is_removed {
+            store.remove(writer).unwrap();
+        }
+        assert_eq!(values(store.iter()), expected);
+        let (mut found, mut position) = (Vec::new(), Some(ScanPosition::START));
+        while let Some(at) = position {
+            let show = |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy(entry)));
+            position = store.scan(at, 1, show).unwrap().next;
+        }
+        assert_eq!(values(found.drain(..)), expected);
+        let mut scan = store.begin_shard_scan(ShardId(0)..=ShardId(0), Sequence(u64::MAX)).unwrap();
+        let mut show = |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy(entry)));
+        while store.scan_shard(&mut scan, 1, |_| true, &mut show).unwrap() != ScanStatus::Complete {
+        }
+        assert_eq!(values(found.drain(..)), expected);
+        assert_eq!(displaced(&store), 1, "scans verify nothing");
+    }
+}
+
+#[test]
+fn a_snapshot_has_a_displaced_key() {
+    let [a, b, _] = twins();
+    let changes: [&dyn Fn(&KvStore); 3] =
+        [&|_| (), &|store| store.set(&a, "newer").unwrap(), &|store| store.clear().unwrap()];
+    for (change, read) in changes.iter().flat_map(|change| (0..3).map(move |read| (change, read))) {
+        let (_disk, store) = with_displaced(&a, &b);
+        let snapshot = store.snapshot().unwrap();
+        change(&store);
+        match read {
+            0 => assert_eq!(snapshot.get(&store, &a).unwrap().unwrap(), b"old"),
+            1 => assert_eq!(snapshot.len(&store).unwrap(), 2),
+            _ => assert_eq!(values(snapshot.iter(&store)), "new old"),
+        }
+    }
+    let (_disk, store) = with_displaced(&a, &b);
+    assert_eq!(values(store.export().unwrap()), "new old");
+}
+
+#[test]
+fn clearing_removes_a_displaced_key() {
+    let [a, b, _] = twins();
+    let (_disk, store) = with_displaced(&a, &b);
+    store.clear().unwrap();
+    assert_eq!((value(&store, &a), store.len()), (None, 0));
+    assert!(store.contents().keyspaces.backlog.is_empty());
+    store.checkpoint().unwrap();
+    assert_eq!(store.stats().live_bytes, 0);
+}
+
+#[derive(Debug)]
+struct NoSums;
+
+impl Meter for NoSums {
+    fn covers(&self, _: KeyspaceNumber) -> bool {
+        false
+    }
+    fn longest_needed(&self, _: ValueTag) -> usize {
+        0
+    }
+    fn weigh(&self, _: &Weighed<'_>) -> Weight {
+        unreachable!("it covers no keyspace")
+    }
+    fn count(&self, _: &[Weight], _: &[Weight]) {}
+    fn clear(&self, _: KeyspaceNumber) {}
+    fn reset(&self) {}
+}
+
+/// Each obstacle appears before the lookup of a write, or between its lookup and its apply.
+#[test]
+fn nothing_is_displaced_while_others_need_all_entries() {
+    let [a, b, _] = twins();
+    for (obstacle, is_late) in (0..5).flat_map(|obstacle| [(obstacle, false), (obstacle, true)]) {
+        let (_disk, store) = with_cold(&a);
+        let Contents { segments, keyspaces, .. } = store.contents();
+        let (first, mut batch) = (segments.all().remove(0), WriteBatch::new());
+        batch.set(&b, "new");
+        let appended = is_late.then(|| store.append(&batch).unwrap());
+        let _snapshot = (obstacle == 0).then(|| store.snapshot().unwrap());
+        let _pause = (obstacle == 1).then(|| complete(segments, keyspaces.default_keyspace()));
+        let _rewrite = (obstacle == 2).then(|| Rewriting::begin(segments, keyspaces, &first));
+        match obstacle {
+            3 => store.set_meter(Some(Arc::new(NoSums))),
+            4 => first.note_deadlines(),
+            _ => {}
+        }
+        assert!(store.reader().set_needs_disk(b.as_bytes()), "{obstacle}");
+        store.apply(&batch, appended.unwrap_or_else(|| store.append(&batch).unwrap())).unwrap();
+        assert_eq!(displaced(&store), 0, "{obstacle}");
+    }
+}
+
+#[test]
+fn nothing_is_displaced_without_need_or_with_replicated_logs() {
+    let [a, b, _] = twins();
+    let obstacles: [&dyn Fn(&KvStore); 3] =
+        [&|store| store.set_memory_budget(1 << 30), &|store| _ = store.get(&a), &|store| {
+            store.create_replica(ShardId(1)).unwrap();
+        }];
+    for obstacle in obstacles {
+        let (_disk, store) = with_cold(&a);
+        obstacle(&store);
+        store.set(&b, "new").unwrap();
+        assert_eq!(displaced(&store), 0);
+    }
+}
+
+#[test]
+fn the_memory_of_displaced_entries_is_limited() {
+    let (disk, key) = (SimDisk::new(), [7; 60_000]);
+    let store = open(&disk);
+    for _ in 0..25 {
+        disk.evict_pages();
+        store.set(key, "").unwrap();
+    }
+    assert_eq!(displaced(&store) as u64, LEAST_MEMORY.div_ceil(Displaced::bytes(&key)));
+    let Contents { segments, keyspaces, .. } = store.contents();
+    verify_if_due(segments, keyspaces);
+    assert!(keyspaces.backlog.is_empty());
+}

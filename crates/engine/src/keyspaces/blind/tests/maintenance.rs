@@ -1,0 +1,140 @@
+//! Blind writes with compaction, checkpoints, expiry, recovery and corruption.
+
+use std::time::Duration;
+
+use super::*;
+use crate::compaction::Effort;
+use crate::record::encoded_length;
+
+fn compact_one(store: &KvStore) -> u64 {
+    store.core().compactor.run_background(Effort::Full).unwrap().segments
+}
+
+#[test]
+fn compaction_keeps_a_displaced_key() {
+    let [a, b, _] = twins();
+    let (disk, store) = with_displaced(&a, &b);
+    assert_eq!(compact_one(&store), 1);
+    assert_eq!(values(store.iter()), "new old");
+    assert_eq!(values(after_kill(&disk).iter()), "new old");
+}
+
+#[test]
+fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
+    let [a, b, _] = twins();
+    for (writer, expected) in [(&b, "new old"), (&a, "new")] {
+        let (disk, store) = with_displaced(&a, writer);
+        store.checkpoint().unwrap();
+        let reopened = after_kill(&disk);
+        assert_eq!(reopened.recovery_report().records_replayed, 0);
+        assert_eq!(values(reopened.iter()), expected);
+        assert_eq!(reopened.len(), store.len());
+        assert_eq!(reopened.stats().stale_bytes, store.stats().stale_bytes);
+    }
+}
+
+#[test]
+fn a_checkpoint_waits_for_more_displaced_entries() {
+    let [a, ..] = twins();
+    let (_disk, store) = with_displaced(&a, &a);
+    store.set(&a, [0; 20 << 10]).unwrap();
+    assert!(!store.core().checkpointer.is_due());
+    store.set(&a, [0; 50 << 10]).unwrap();
+    assert!(store.core().checkpointer.is_due());
+}
+
+#[test]
+fn a_displaced_key_expires() {
+    let ([a, b, _], disk) = (twins(), SimDisk::new());
+    let store = open(&disk);
+    store.set_with(&a, "old", crate::SetOptions::new().expire_in(Duration::from_secs(1))).unwrap();
+    disk.evict_pages();
+    store.set(&b, "new").unwrap();
+    disk.advance(Duration::from_secs(2));
+    assert_eq!((displaced(&store), value(&store, &a)), (1, None));
+    assert_eq!((store.sweep_expired().unwrap(), store.len()), (1, 1));
+}
+
+#[test]
+fn the_replay_finds_a_key_that_it_has_displaced() {
+    let [a, b, c] = twins();
+    let (disk, store) = with_displaced(&a, &b);
+    let reopened = after_kill(&disk);
+    assert_eq!((displaced(&reopened), values(reopened.iter()).as_str()), (0, "new old"));
+    store.set(&a, "newer").unwrap();
+    assert_eq!(values(after_kill(&disk).iter()), "new newer");
+
+    // A tombstone neither displaces an entry nor is displaced.
+    let (disk, store) = with_cold(&a);
+    store.remove(&a).unwrap();
+    store.set(&c, "new").unwrap();
+    let reopened = after_kill(&disk);
+    assert_eq!((values(reopened.iter()).as_str(), reopened.len()), ("new", 1));
+    assert_eq!(reopened.stats().stale_bytes, store.stats().stale_bytes);
+}
+
+#[test]
+fn the_replay_of_an_older_record_displaces_no_newer_one() {
+    let [a, ..] = twins();
+    let disk = SimDisk::new();
+    let store = open(&disk);
+    // The checkpoint covers the segment of the newer record, but not that of the older one.
+    let mut batch = WriteBatch::new();
+    batch.set(&a, [0; 3000]);
+    let _unapplied = store.append(&batch).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.set(&a, [1; 3000]);
+    store.apply(&batch, store.append(&batch).unwrap()).unwrap();
+    store.checkpoint().unwrap();
+    assert_eq!(after_kill(&disk).get(&a).unwrap().unwrap(), [1; 3000]);
+}
+
+#[test]
+fn an_entry_stays_displaced_while_its_key_is_unreadable() {
+    let [a, b, _] = twins();
+    for (writer, expected) in [(&b, "new old"), (&a, "new")] {
+        let (disk, store) = with_displaced(&a, writer);
+        let path = store.contents().segments.all()[0].path.clone();
+        let key = disk.contents(&path).windows(a.len()).rposition(|it| it == a.as_bytes()).unwrap();
+        let disk = disk.crashed_image(CrashPlan::KillProcess);
+        disk.flip_bit(&path, key as u64, 0);
+
+        let store = open(&disk);
+        assert_eq!(value(&store, writer).as_deref(), Some("new"));
+        assert_eq!(store.get(&a).is_err(), writer != &a);
+        assert_eq!(store.iter().filter(Result::is_err).count(), 1);
+        assert_eq!(store.snapshot().unwrap().iter(&store).filter(Result::is_err).count(), 1);
+        assert!(store.checkpoint().unwrap_err().is_corruption());
+        assert_eq!((compact_one(&store), displaced(&store)), (0, 1));
+        store.set(writer, [0; 20 << 10]).unwrap();
+        store.set(writer, "new").unwrap();
+        store.close().unwrap();
+        let options = options(&disk).maintenance(crate::Maintenance::OnClose);
+        KvStore::open_with("/store", options).unwrap().close().unwrap();
+
+        disk.flip_bit(&path, key as u64, 0);
+        assert_eq!(values(open(&disk).iter()), expected);
+    }
+}
+
+#[test]
+fn sets_and_their_replay_and_verification_seldom_wait_for_the_disk() {
+    const KEYS: u64 = 4000;
+    let disk = SimDisk::new();
+    let open = |disk| KvStore::open_with("/store", options(disk).segment_size(1 << 20)).unwrap();
+    let store = open(&disk);
+    (0..KEYS).for_each(|key| store.set(key.to_le_bytes(), [1; 500]).unwrap());
+    store.checkpoint().unwrap();
+    disk.evict_pages();
+    let before = disk.cold_reads();
+    (0..KEYS).step_by(10).for_each(|key| store.set(key.to_le_bytes(), [2; 500]).unwrap());
+    let image = disk.crashed_image(CrashPlan::KillProcess);
+    assert_eq!((store.len(), disk.cold_reads()), (KEYS, before));
+    let stale = KEYS / 10 * encoded_length(8, 500, None);
+    assert_eq!(store.stats().stale_bytes, stale);
+
+    image.evict_pages();
+    let before = image.cold_reads();
+    assert_eq!(open(&image).stats().stale_bytes, stale);
+    assert!(image.cold_reads() - before < 30, "{}", image.cold_reads() - before);
+}
