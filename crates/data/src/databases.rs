@@ -164,10 +164,10 @@ impl Databases {
         (0..self.places.len() as u16).map(Database)
     }
 
-    /// Number of keys in all databases, including expired ones that were not yet removed. The
+    /// Estimated number of keys in all databases, including expired ones that were not yet removed. The
     /// statistics of the store also count the elements of large collections.
     pub fn key_count(&self) -> u64 {
-        self.all().map(|database| self.keyspace(database).len()).sum()
+        self.all().map(|database| self.keyspace(database).estimated_len()).sum()
     }
 
     /// The keyspace of a database.

@@ -138,7 +138,7 @@ impl Scope {
     }
 
     /// The number of keys in a keyspace, if these are all keys of the store, so that none has to be
-    /// read. Else `None`.
+    /// read. Else `None`. It is exact in a cluster, where no write is blind.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -150,7 +150,7 @@ impl Scope {
         if *self != Scope::held(data) {
             return Ok(None);
         }
-        Ok(Some(keyspace.len().saturating_sub(self.own_keys(keyspace)?)))
+        Ok(Some(keyspace.estimated_len().saturating_sub(self.own_keys(keyspace)?)))
     }
 
     /// The number of keys in a keyspace that the server stores for itself.

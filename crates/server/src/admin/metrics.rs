@@ -389,7 +389,7 @@ fn of_store(
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
     for database in data.databases.all() {
-        let keys = data.databases.keyspace(database).len();
+        let keys = data.databases.keyspace(database).estimated_len();
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;

@@ -11,6 +11,7 @@ use aryavarth_topology::Database;
 use super::{Asker, each_entry};
 use crate::Context;
 use crate::error::CommandResult;
+use crate::handles::context::Mode;
 use crate::handles::uncommitted::View;
 use crate::scope::Scope;
 
@@ -22,11 +23,13 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
     }
     let keyspace = cx.keyspace();
     let own = scope.own_keys(keyspace)?;
-    if !cx.sees_uncommitted() {
+    // A transaction cannot wait on another thread.
+    let needs_disk = cx.mode == Mode::Single && keyspace.len_needs_disk();
+    if !cx.sees_uncommitted() && !needs_disk {
         reply.integer(keyspace.len().saturating_sub(own) as i64);
         return Ok(());
     }
-    if cx.is_spread() {
+    if cx.is_spread() || needs_disk {
         let (view, keyspace) = (View::of(cx), keyspace.clone());
         return cx.offload(reply, move |data, reply| {
             view.await_commit(data)?;
@@ -98,7 +101,8 @@ pub fn key_counts(data: &Data) -> Vec<KeyCounts> {
     let counts = data.databases.all().filter_map(|database| {
         let keyspace = data.databases.keyspace(database);
         // The server's own keys are left out, unless the store cannot be asked for them.
-        let keys = scope.count_at_once(data, keyspace).ok().flatten().unwrap_or(keyspace.len());
+        let keys =
+            scope.count_at_once(data, keyspace).ok().flatten().unwrap_or(keyspace.estimated_len());
         (keys > 0).then(|| {
             let (expiring, average_ttl) = expiring(data, keyspace, keys);
             KeyCounts { database, keys, expiring, average_ttl }
@@ -135,6 +139,6 @@ fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
 /// Number of records of each database that has any. Unlike [`key_counts`], this includes the
 /// server's own keys.
 pub fn record_counts(data: &Data) -> Vec<(Database, u64)> {
-    let count = |database| (database, data.databases.keyspace(database).len());
+    let count = |database| (database, data.databases.keyspace(database).estimated_len());
     data.databases.all().map(count).filter(|(_, records)| *records > 0).collect()
 }

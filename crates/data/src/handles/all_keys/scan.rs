@@ -114,7 +114,7 @@ pub fn show_page(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (view, asker) = (View::of(cx), Asker::of(cx));
-    let is_short = asked.count <= AT_ONCE && asker.keyspace.len() <= LARGE_STORE;
+    let is_short = asked.count <= AT_ONCE && asker.keyspace.estimated_len() <= LARGE_STORE;
     if is_short && !view.has_to_wait() {
         return Ok(go_over((cx.data(), &asker), &view, &scope, &asked, reply)?);
     }
