@@ -264,6 +264,12 @@ impl<H: Copy> Definition<H> {
         self
     }
 
+    /// See [`Spec::overwrites`].
+    pub const fn overwrites(mut self) -> Self {
+        self.spec.overwrites = true;
+        self
+    }
+
     /// This argument names a field or a member, which a pipeline can prefetch.
     pub const fn element(mut self, argument: u8) -> Self {
         self.spec.element = Some(argument);

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_data::Data;
+use aryavarth::KvStore;
 use aryavarth_os::process;
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, LiveConfig};
 
 /// Interval between two measurements. Until the next one, the page cache yields to other needs.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -24,11 +24,14 @@ pub(crate) fn shown(stats: &aryavarth::Stats) -> u64 {
 
 /// Starts the thread, which ends with the server. A worker must not do this: the cache may have to
 /// evict many records.
-pub(crate) fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
-    let data = Arc::clone(data);
+pub(crate) fn start(
+    store: KvStore,
+    config: Arc<LiveConfig>,
+    is_stopped_within: impl Fn(Duration) -> bool + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("aryavarth-memory".to_owned()).spawn(move || {
-        while !data.shutdown.is_requested_within(INTERVAL) {
-            update(&data);
+        while !is_stopped_within(INTERVAL) {
+            store.set_memory_budget(current(&config.current(), store.cache_bytes()));
         }
     })
 }
@@ -40,8 +43,4 @@ pub(crate) fn current(config: &Config, cache_bytes: u64) -> u64 {
         0 => process::memory_left().map_or(u64::MAX, measured),
         bytes => bytes,
     }
-}
-
-fn update(data: &Data) {
-    data.store.set_memory_budget(current(&data.config.current(), data.store.cache_bytes()));
 }

@@ -43,6 +43,7 @@ use crate::psync::replica;
 use crate::rdb_files::{self, Found, LoadError, own_files, schedule};
 use crate::replacement;
 use crate::sentinel::Sentinel;
+use crate::memory_budget;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::worker::{self, Worker, prepare_workers};
@@ -309,7 +310,10 @@ fn launch(
         node_builder.start(&server, start)?;
     }
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
-    jobs.push(crate::memory_budget::start(&server.data).map_err(Error::io("start a thread"))?);
+    let (store, data) = (server.data.store.clone(), Arc::clone(&server.data));
+    let is_stopped_within = move |span| data.shutdown.is_requested_within(span);
+    let measuring = memory_budget::start(store, Arc::clone(&server.config), is_stopped_within);
+    jobs.push(measuring.map_err(Error::io("start a thread"))?);
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
@@ -408,7 +412,7 @@ pub(crate) fn assemble(
     // A save needs its snapshot until the end, however many keys clients change meanwhile.
     let memory = Some(config.snapshot_memory.0).filter(|bytes| *bytes > 0);
     let options = options.snapshot_memory(memory.unwrap_or(process::usable_memory() / 4));
-    let options = options.memory_budget(crate::memory_budget::current(&config, 0));
+    let options = options.memory_budget(memory_budget::current(&config, 0));
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));

@@ -65,6 +65,8 @@ pub struct Spec {
     pub runs_in_multi: bool,
     /// It writes, and its reads still count as hits and misses.
     pub counts_hits: bool,
+    /// Whether it usually replaces the values of its keys without reading them, as `SET` does.
+    pub overwrites: bool,
     /// The argument that names an element of its collection, if there are no options.
     pub element: Option<u8>,
     /// It asks about keys without using them, so they may be evicted as before.
@@ -144,6 +146,7 @@ impl Spec {
             is_about_server: false,
             runs_in_multi: false,
             counts_hits: false,
+            overwrites: false,
             element: None,
             leaves_keys_unused: false,
             subscribes: false,

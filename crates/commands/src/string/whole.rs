@@ -25,6 +25,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .write()
         .denyoom()
+        .overwrites()
         .key(1, "RW access update variable_flags")
         .key_flags_by(set_flags)
         .docs(
@@ -73,6 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .write()
         .denyoom()
+        .overwrites()
         .key(1, "OW update")
         .docs(
             "Writes a string that expires after some seconds",
@@ -84,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .write()
         .denyoom()
+        .overwrites()
         .key(1, "OW update")
         .docs(
             "Writes a string that expires after some milliseconds",
@@ -150,6 +153,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .write()
         .denyoom()
+        .overwrites()
         .keys_in(1, -1, 2, "OW update")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")

@@ -52,7 +52,7 @@ pub enum Flow {
 pub enum Wait {
     /// The end of its job.
     Job,
-    /// The records that its request has missed. The caller [fetches](fetch::start) them.
+    /// The records that its request has missed. The caller [fetches](Turn::fetch_misses) them.
     Disk,
     /// This moment of the monotonic clock.
     Until(Duration),
@@ -255,7 +255,7 @@ impl Turn<'_> {
             return Err(Flow::Next);
         }
         let is_cold = self.is_cold();
-        if is_cold && fetch::lacks_keys(self, session, spec, args) {
+        if is_cold && fetch::lacks_keys(&mut self.access, session, spec, args) {
             return Err(Flow::Retry(Wait::Disk));
         }
         let queue_id = self.queue_of(needed, session, spec, args);

@@ -9,27 +9,25 @@
 //! This applies while the store is larger than its memory, and for a while after a read has waited.
 //! A request that keeps missing moves to a thread for long work, if it can.
 
-use std::sync::Arc;
-
-use aryavarth::Misses;
+use aryavarth::{Misses, Reader};
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_connections::session::Session;
-use aryavarth_resp::{Args, Reply};
+use aryavarth_data::handles::access::DataAccess;
+use aryavarth_resp::Args;
 
 use crate::command::{Registered, registry};
-use crate::run::{Handler, Turn, transaction};
-use crate::server::Server;
+use crate::run::{Handler, transaction};
 
 /// Maximum number of keys that are looked up ahead for one request. Each may cost a system call.
 const MAX_REQUESTED: usize = 1024;
 
 /// Notes the misses of the keys that a request names. Returns whether there are any.
 ///
-/// One fetch then reads all of them at the same time. A write needs this also if it does not read its
-/// key, because the store compares the key with that of the old record.
+/// One fetch then reads all of them at the same time. A write may need this even if it does not read
+/// its key, because the store compares the key with that of the old record.
 #[cold]
 pub(super) fn lacks_keys(
-    turn: &mut Turn<'_>,
+    access: &mut DataAccess<'_>,
     session: &Session,
     spec: &'static Registered,
     args: Args<'_>,
@@ -39,18 +37,20 @@ pub(super) fn lacks_keys(
     if is_found_by_attempt || session.waiting.has_fetched_enough() {
         return false;
     }
-    turn.access.select(session.database);
+    access.select(session.database);
     let mut left = MAX_REQUESTED;
-    request_keys(turn, spec, args, &mut left);
+    request_keys(&access.reader, spec, args, &mut left);
     if spec.special == Special::Exec {
-        session.queued().for_each(|(spec, args)| request_keys(turn, spec, args, &mut left));
+        session.queued().for_each(|(spec, args)| request_keys(&access.reader, spec, args, &mut left));
     }
     Misses::exist()
 }
 
-fn request_keys(turn: &Turn<'_>, spec: &Spec, args: Args<'_>, left: &mut usize) {
+fn request_keys(reader: &Reader<'_>, spec: &Spec, args: Args<'_>, left: &mut usize) {
     for key in spec.key_names(&args).take(*left) {
-        turn.access.reader.request(key);
+        if !spec.overwrites || reader.set_needs_disk(key) {
+            reader.request(key);
+        }
         *left -= 1;
     }
 }
@@ -70,30 +70,13 @@ fn is_repeatable_command(spec: &'static Registered) -> bool {
     matches!(spec.entry().1, Handler::Data(_)) && !spec.is_about_all_keys
 }
 
-/// Fetches the misses of this thread, and those of the next requests of a pipeline. Then the
-/// connection continues with the same request.
+/// Notes the misses of the next requests of a pipeline, so that the same fetch has them.
 #[cold]
-pub(crate) fn start<'a>(
-    turn: &mut Turn<'_>,
-    session: &mut Session,
-    next: impl Iterator<Item = Args<'a>>,
-) {
-    turn.access.select(session.database);
+pub(crate) fn request_next<'a>(reader: &Reader<'_>, next: impl Iterator<Item = Args<'a>>) {
     let mut left = MAX_REQUESTED;
     for args in next {
         if let Some(spec) = registry::resolve(&args).filter(|spec| spec.accepts(args.len())) {
-            request_keys(turn, spec, args, &mut left);
+            request_keys(reader, spec, args, &mut left);
         }
     }
-    if session.waiting.fetches == 0 {
-        turn.stats.waited_for_disk();
-    }
-    session.waiting.fetches += 1;
-    turn.cold_reads.missed(turn.began);
-    let misses = Misses::take();
-    let fetch = move |server: &Arc<Server>, _: &mut Reply<'_>| {
-        server.data.store.fetch(misses);
-        Ok(())
-    };
-    turn.server.jobs.fetch(turn.server, turn.worker, session, Box::new(fetch));
 }

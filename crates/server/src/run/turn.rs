@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth::Misses;
 use aryavarth_cluster::clock;
+use aryavarth_connections::session::Session;
+use aryavarth_resp::Reply;
 use aryavarth_connections::clients::Publication;
 use aryavarth_connections::net::{ColdReads, WorkerHandle};
 use aryavarth_connections::stats::WorkerStats;
@@ -82,6 +85,22 @@ impl<'s> Turn<'s> {
     #[inline]
     pub fn is_cold(&self) -> bool {
         self.access.data.store.exceeds_memory() || self.cold_reads.is_active(self.began)
+    }
+
+    /// Starts to fetch the misses of this thread. Then the connection continues with the same request.
+    #[cold]
+    pub(crate) fn fetch_misses(&self, session: &mut Session) {
+        if session.waiting.fetches == 0 {
+            self.stats.waited_for_disk();
+        }
+        session.waiting.fetches += 1;
+        self.cold_reads.missed(self.began);
+        let misses = Misses::take();
+        let fetch = move |server: &Arc<Server>, _: &mut Reply<'_>| {
+            server.data.store.fetch(misses);
+            Ok(())
+        };
+        self.server.jobs.fetch(self.server, self.worker, session, Box::new(fetch));
     }
 
     /// Prefetches what reading these keys will need, all at once.

@@ -73,7 +73,8 @@ pub(super) fn evaluate(
             if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
                 if wait == Wait::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
-                    fetch::start(&mut turn, &mut connection.session, next);
+                    fetch::request_next(&turn.access.reader, next);
+                    turn.fetch_misses(&mut connection.session);
                 }
                 connection.blocked_on = wait.into();
                 connection.decoder.restart();
