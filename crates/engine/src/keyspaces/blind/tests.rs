@@ -137,22 +137,34 @@ fn a_batch_displaces_only_what_its_other_keys_do_not_need() {
 #[test]
 fn counts_include_a_displaced_key() {
     let [a, b, _] = twins();
-    let counts: [fn(&KvStore) -> u64; 6] = [
+    let counts: [fn(&KvStore) -> u64; 5] = [
         |store| store.len(),
-        |store| Waiting::Refused.during(|| store.len()),
         |store| store.len_without([]).unwrap(),
         |store| store.keyspaces()[0].len,
         |store| u64::from(!store.is_empty()),
         |store| u64::from(store.random_key(|| 0).unwrap().is_some()),
     ];
     for count in counts {
-        let (disk, store) = with_displaced(&a, &b);
+        let (_disk, store) = with_displaced(&a, &b);
         store.remove(&b).unwrap();
-        disk.evict_pages();
         assert!(store.len_needs_disk() && store.estimated_len() == 0);
         assert_eq!(count(&store), 1);
         assert!(!store.len_needs_disk());
     }
+}
+
+#[test]
+fn verification_waits_for_the_disk_on_any_thread() {
+    let [a, b, _] = twins();
+    let (_disk, store) = with_displaced(&a, &b);
+    let KeyIndex::Hashed(index) = &store.contents().keyspaces.default_keyspace().index else {
+        unreachable!("the default keyspace is hashed")
+    };
+    let table = store.contents().hash(a.as_bytes()).table();
+    let entry = index.entries_with_displaced(table).1[0].entry;
+    let verify = || verify_entry(&store.contents().segments, index, table, entry);
+    Waiting::Refused.during(verify).unwrap();
+    assert_eq!(store.estimated_len(), 2);
 }
 
 #[test]

@@ -13,10 +13,12 @@ fn compact_one(store: &KvStore) -> u64 {
 #[test]
 fn compaction_keeps_a_displaced_key() {
     let [a, b, _] = twins();
-    let (disk, store) = with_displaced(&a, &b);
-    assert_eq!(compact_one(&store), 1);
-    assert_eq!(values(store.iter()), "new old");
-    assert_eq!(values(after_kill(&disk).iter()), "new old");
+    for (writer, expected) in [(&b, "new old"), (&a, "new")] {
+        let (disk, store) = with_displaced(&a, writer);
+        assert_eq!((compact_one(&store), displaced(&store)), (1, 0));
+        assert_eq!(values(store.iter()), expected);
+        assert_eq!(values(after_kill(&disk).iter()), expected);
+    }
 }
 
 #[test]
@@ -57,7 +59,7 @@ fn a_displaced_key_expires() {
 
 #[test]
 fn the_replay_finds_a_key_that_it_has_displaced() {
-    let [a, b, c] = twins();
+    let [a, b, _] = twins();
     let (disk, store) = with_displaced(&a, &b);
     let reopened = after_kill(&disk);
     assert_eq!((displaced(&reopened), values(reopened.iter()).as_str()), (0, "new old"));
@@ -67,7 +69,7 @@ fn the_replay_finds_a_key_that_it_has_displaced() {
     // A tombstone neither displaces an entry nor is displaced.
     let (disk, store) = with_cold(&a);
     store.remove(&a).unwrap();
-    store.set(&c, "new").unwrap();
+    store.set(&a, "new").unwrap();
     let reopened = after_kill(&disk);
     assert_eq!((values(reopened.iter()).as_str(), reopened.len()), ("new", 1));
     assert_eq!(reopened.stats().stale_bytes, store.stats().stale_bytes);
