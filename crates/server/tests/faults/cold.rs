@@ -1,7 +1,7 @@
 //! A slow disk: a request that needs it makes no other client wait, and looks as if it ran once.
 
-use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
+use aryavarth::{Durability, Snapshot};
 use aryavarth_settings::Bytes;
 use aryavarth_testkit::{Connection, Reply, eventually, request};
 
@@ -11,6 +11,8 @@ const WORKERS: &str = "aryavarth-io";
 const OWNERS: usize = 8;
 
 struct Cold {
+    /// Stops compression and gathering, which would read pages and move records.
+    _snapshot: Snapshot,
     disk: SimDisk,
     machine: Machine,
     client: Connection,
@@ -24,7 +26,8 @@ impl Cold {
             (config.durability, config.memory_budget) = (Durability::Os, Bytes(1));
         });
         let client = Connection::at_socket(machine.socket()).unwrap();
-        let mut cold = Cold { disk, machine, client };
+        let _snapshot = machine.server().data.store.snapshot().unwrap();
+        let mut cold = Cold { _snapshot, disk, machine, client };
         let filler = "x".repeat(600);
         for (number, owner) in (0..50 * OWNERS).map(|it| (it / OWNERS, it % OWNERS)) {
             cold.send(&[
