@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn a_container_has_its_group_at_the_mount() {
         assert_eq!(found("0::/docker/1f\n", &[("memory.max", "64\n")]), Some((64, 0)));
-        let files = [("memory/memory.limit_in_bytes", "64\n"), ("memory/memory.stat", "total_rss 9")];
+        let files =
+            [("memory/memory.limit_in_bytes", "64\n"), ("memory/memory.stat", "total_rss 9")];
         assert_eq!(found("5:cpu:/\n4:memory:/docker/1f\n0::/\n", &files), Some((64, 9)));
     }
 

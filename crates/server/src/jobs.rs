@@ -210,7 +210,10 @@ impl Jobs {
 }
 
 /// Passes the server to `perform`, without keeping it alive.
-fn with_server<T, P: Fn(T, &Arc<Server>)>(server: &Arc<Server>, perform: P) -> impl Fn(T) + use<T, P> {
+fn with_server<T, P: Fn(T, &Arc<Server>)>(
+    server: &Arc<Server>,
+    perform: P,
+) -> impl Fn(T) + use<T, P> {
     let server = Arc::downgrade(server);
     move |work| {
         if let Some(server) = server.upgrade() {

@@ -135,7 +135,10 @@ impl Deferred {
                 if item[ORIGIN] & IS_OF_ENTRY == 0 { Origin::Write } else { Origin::Entry };
             let record = (item[ORIGIN] & HAS_RECORD != 0).then(|| {
                 let bytes = &item[SECTION + sort_key(item).len()..];
-                Header::decode(bytes).expect("it was just encoded").view(bytes).without_decompression()
+                Header::decode(bytes)
+                    .expect("it was just encoded")
+                    .view(bytes)
+                    .without_decompression()
             });
             (u64::from(u32_at(item, 0)), origin, record)
         })

@@ -41,7 +41,9 @@ pub(super) fn lacks_keys(
     let mut left = MAX_REQUESTED;
     request_keys(&access.reader, spec, args, &mut left);
     if spec.special == Special::Exec {
-        session.queued().for_each(|(spec, args)| request_keys(&access.reader, spec, args, &mut left));
+        session
+            .queued()
+            .for_each(|(spec, args)| request_keys(&access.reader, spec, args, &mut left));
     }
     Misses::exist()
 }

@@ -75,7 +75,8 @@ impl ServerContext<'_, '_> {
         }
         let start = reply.buffer().len();
         let is_usual = args.len() <= MAX_ARGUMENTS_ON_WORKER && self.session.waiting.fetches == 0;
-        let mut result = if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
+        let mut result =
+            if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
         if self.turn.access.attempt.has_missed() {
             return result;
         }
@@ -134,7 +135,8 @@ impl ServerContext<'_, '_> {
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let waiting = &self.session.waiting;
-        let needs_no_session = matches!(self.handler, Handler::Data(_)) && !self.spec.changes_session();
+        let needs_no_session =
+            matches!(self.handler, Handler::Data(_)) && !self.spec.changes_session();
         let keeps_missing = waiting.has_fetched_enough() && needs_no_session;
         if self.mode == Mode::Single {
             self.turn.access.element_reads.counted_lookups = waiting.counted_lookups;

@@ -101,7 +101,9 @@ pub(crate) fn run(
     }
     let keeps_missing = cx.session.waiting.has_fetched_enough() && long::is_movable(&transaction);
     if !transaction.has_errors
-        && (keeps_missing || is_long(&transaction) || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
+        && (keeps_missing
+            || is_long(&transaction)
+            || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
     }
@@ -110,7 +112,8 @@ pub(crate) fn run(
         cx.data().limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
-    let are_unchanged = are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
+    let are_unchanged =
+        are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
     let is_trial = transaction.has_script() || cx.turn.access.attempt.is_running();
     if are_unchanged && !transaction.has_errors && is_trial {
         let outcome = check_log(cx.queue(), &transaction)

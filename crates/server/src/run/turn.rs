@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use aryavarth::Misses;
 use aryavarth_cluster::clock;
-use aryavarth_connections::session::Session;
-use aryavarth_resp::Reply;
 use aryavarth_connections::clients::Publication;
 use aryavarth_connections::net::{ColdReads, WorkerHandle};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::WorkerStats;
 use aryavarth_data::Sender;
 use aryavarth_data::handles::access::{DataAccess, ReadClock};
 use aryavarth_data::memory::Charge;
+use aryavarth_resp::Reply;
 use aryavarth_write_path::TouchedQueues;
 
 use crate::scripting::running::Allowance;

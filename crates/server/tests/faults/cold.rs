@@ -38,7 +38,9 @@ impl Cold {
                 format!("SADD set:{owner} {number}:{filler}"),
             ]);
         }
-        eventually("the log exceeds its memory", || cold.machine.server().data.store.exceeds_memory());
+        eventually("the log exceeds its memory", || {
+            cold.machine.server().data.store.exceeds_memory()
+        });
         cold
     }
 
@@ -55,7 +57,10 @@ impl Cold {
         self.disk.evict_pages();
         let before = self.machine.server().stats.counts().disk_waits;
         let reply = self.send(lines).pop().unwrap();
-        assert!(self.machine.server().stats.counts().disk_waits > before, "{lines:?} needs no disk");
+        assert!(
+            self.machine.server().stats.counts().disk_waits > before,
+            "{lines:?} needs no disk"
+        );
         reply
     }
 }
@@ -102,18 +107,24 @@ fn a_request_that_keeps_missing_ends_on_another_thread() {
     let values = Reply::Array(vec![Reply::Bulk(vec![b'x'; 600]); 50]);
     assert_eq!(cold.send_cold(&[&command]), values);
     assert_eq!(cold.send_cold(&["MULTI", &command, "EXEC"]), Reply::Array(vec![values]));
-    let script = "EVAL for_n=0,49_do_redis.call('INCR','runs')_redis.call('GET','text:1:'..n)_end 0";
+    let script =
+        "EVAL for_n=0,49_do_redis.call('INCR','runs')_redis.call('GET','text:1:'..n)_end 0";
     cold.send_cold(&[script]);
     assert_eq!(cold.send(&["GET runs"]), [Reply::Bulk("50".into())]);
     assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
-    assert!(cold.disk.cold_reads_of("aryavarth-job") > 0 && cold.disk.cold_reads_of("aryavarth-lua") > 0);
+    assert!(
+        cold.disk.cold_reads_of("aryavarth-job") > 0
+            && cold.disk.cold_reads_of("aryavarth-lua") > 0
+    );
 }
 
 #[test]
 fn a_transaction_that_runs_again_keeps_its_watch_and_its_database() {
     let mut cold = Cold::start();
     let lines = ["WATCH n", "MULTI", "INCR n", "HLEN hash:1", "HVALS hash:1", "SELECT 1", "EXEC"];
-    let Reply::Array(replies) = cold.send_cold(&lines) else { panic!("its own write has ended it") };
+    let Reply::Array(replies) = cold.send_cold(&lines) else {
+        panic!("its own write has ended it")
+    };
     assert_eq!(replies[..2], [Reply::Integer(1), Reply::Integer(50)]);
     assert_eq!(cold.send(&["EXISTS n", "SELECT 0", "GET n"])[2], Reply::Bulk("1".into()));
 
@@ -133,7 +144,8 @@ fn attempts_leave_no_trace_in_events_and_statistics() {
     assert_eq!(cold.machine.server().stats.counts().hits, 1);
     cold.send_cold(&["MULTI", "INCR n", "PUBLISH news first", "HVALS hash:2", "EXEC"]);
     cold.send(&["PUBLISH news last"]);
-    let mut messages: Vec<String> = (0..3).map(|_| format!("{:?}", listener.reply_or_end())).collect();
+    let mut messages: Vec<String> =
+        (0..3).map(|_| format!("{:?}", listener.reply_or_end())).collect();
     messages.sort();
     messages.dedup();
     assert_eq!(messages.len(), 3, "{messages:?}");

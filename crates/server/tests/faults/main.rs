@@ -4,8 +4,8 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod changes;
-mod corruption;
 mod cold;
+mod corruption;
 mod crash;
 #[path = "../support/embedded.rs"]
 mod embedded;

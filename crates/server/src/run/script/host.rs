@@ -328,7 +328,11 @@ impl Host for ScriptHost<'_, '_, '_> {
             }
             Place::Transaction { .. } => false,
         };
-        if is_over || self.is_locked_out || self.has_missed() { Verdict::Stop } else { self.check_time() }
+        if is_over || self.is_locked_out || self.has_missed() {
+            Verdict::Stop
+        } else {
+            self.check_time()
+        }
     }
 
     fn check_time(&mut self) -> Verdict {
