@@ -63,7 +63,7 @@ impl Bench {
     }
 
     /// Works as the maintenance thread does, until nothing is left.
-    fn settle(&mut self, effort: Effort) {
+    fn gather_all(&mut self, effort: Effort) {
         for _ in 0..10_000 {
             let has_more = self.step(effort);
             if self.store.core().compactor.run_background(effort).unwrap().segments == 0
@@ -133,7 +133,7 @@ fn collections_that_grew_in_turn_become_one_run_with_two_copies_and_long_reads()
     }
     // A read for each page would be 900 or more.
     assert!(bench.disk.cold_reads() < 450, "{} in {steps} steps", bench.disk.cold_reads());
-    bench.settle(Effort::Idle);
+    bench.gather_all(Effort::Idle);
     assert!(bench.jumps() <= (log / SEGMENT + 1) as usize, "{}", bench.jumps());
     assert_eq!(bench.gathered(), 2 * log);
     let stats = bench.store.stats();
@@ -157,11 +157,11 @@ fn more_segments_than_one_job_takes_are_gathered_by_a_full_compaction() {
 #[test]
 fn a_trickle_of_writes_to_all_collections_does_not_copy_the_old_records_again() {
     let mut bench = Bench::filled(options(64 << 10), 50, 200);
-    bench.settle(Effort::Idle);
+    bench.gather_all(Effort::Idle);
     let before = bench.store.stats();
     for number in 200..260 {
         bench.grow(50, number);
-        bench.settle(Effort::Idle);
+        bench.gather_all(Effort::Idle);
     }
     let after = bench.store.stats();
     let (added, written) =
@@ -179,7 +179,7 @@ fn nothing_is_gathered_that_fits_into_memory_or_is_in_order_or_is_long() {
     let mut long = Bench::on(SimDisk::new(), options(16 << 10));
     (0..100).for_each(|number| long.set(field(number * 37 % 100, 0), 3000));
     for bench in [&mut fits, &mut in_order, &mut long] {
-        bench.settle(Effort::Idle);
+        bench.gather_all(Effort::Idle);
         assert_eq!(bench.gathered(), 0);
     }
 }
@@ -195,7 +195,7 @@ fn gathering_waits_for_snapshots_kept_changes_and_disk_space() {
     bench.disk.fill();
     assert!(!bench.step(Effort::Idle));
     bench.disk.set_capacity(u64::MAX);
-    bench.settle(Effort::Idle);
+    bench.gather_all(Effort::Idle);
     assert!(bench.gathered() > 0);
 }
 
@@ -211,7 +211,7 @@ fn a_restart_during_a_merge_knows_the_stale_originals_and_continues() {
         let image = bench.disk.crashed_image(CrashPlan::LoseUnsynced);
         let mut again = Bench::on(image, options(16 << 10));
         assert_eq!(again.store.stats().live_bytes, log);
-        again.settle(Effort::Idle);
+        again.gather_all(Effort::Idle);
         assert!(again.model == bench.model && again.jumps() < 60, "{}", again.jumps());
         again.check();
     }
@@ -240,7 +240,7 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
     let kept = snapshot.range(&bench.keyspace, ..).map(Result::unwrap);
     assert!(kept.map(|entry| (entry.key, entry.value)).eq(before));
     drop(snapshot);
-    bench.settle(Effort::Idle);
+    bench.gather_all(Effort::Idle);
     bench.check();
 }
 
@@ -281,7 +281,7 @@ fn writes_and_maintenance_between_the_steps_lose_nothing() {
             }
         }
         assert!(bench.gathered() > 0);
-        bench.settle(Effort::Idle);
+        bench.gather_all(Effort::Idle);
         bench.check();
     }
 }
@@ -292,7 +292,7 @@ fn a_corrupt_record_stays_in_its_source_and_is_still_reported() {
     bench.merge_partly();
     let key = field(29, 33);
     flip(&bench.disk, &bench.model.remove(&key).unwrap());
-    bench.settle(Effort::Idle);
+    bench.gather_all(Effort::Idle);
     assert!(bench.keyspace.get(&key).unwrap_err().is_corruption());
     assert_eq!(bench.store.stats().quarantined_segments, 1);
     for (key, value) in &bench.model {
