@@ -57,13 +57,14 @@ pub(super) struct OsFile {
     path: PathBuf,
     handle: Handle,
     mapping: Option<Mapping>,
+    direct: DirectReads,
     length: AtomicU64,
 }
 
 #[derive(Debug)]
 enum Handle {
     /// The file is closed. It is opened again by `path` when it is needed.
-    ReadOnly { identity: Identity, direct: DirectReads },
+    ReadOnly { identity: Identity },
     Writable {
         file: File,
         capacity: u64,
@@ -143,10 +144,8 @@ impl OsFile {
         let length = metadata.len();
         Ok(OsFile {
             path: path.to_owned(),
-            handle: Handle::ReadOnly {
-                identity: Identity::of(&metadata),
-                direct: DirectReads::default(),
-            },
+            handle: Handle::ReadOnly { identity: Identity::of(&metadata) },
+            direct: DirectReads::default(),
             mapping: map(via, length, |length| Mapping::read_only(file, length)),
             length: AtomicU64::new(length),
         })
@@ -160,6 +159,7 @@ impl OsFile {
         Ok(OsFile {
             path: path.to_owned(),
             mapping: map(via, capacity, |length| Mapping::writable(&file, length)),
+            direct: DirectReads::default(),
             handle: Handle::Writable {
                 file,
                 capacity,
@@ -171,7 +171,7 @@ impl OsFile {
         })
     }
 
-    /// Opens the file of a read-only handle again, with further flags.
+    /// Opens the file again for reading, with further flags.
     fn reopen(&self, identity: Identity, flags: i32) -> io::Result<File> {
         let file = own_file_with(flags).read(true).open(&self.path).map_err(name_link)?;
         if Identity::of(&file.metadata()?) == identity {
@@ -203,7 +203,7 @@ impl DiskFile for OsFile {
         self.range(offset, length).ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut bytes = vec![0; length];
         match &self.handle {
-            Handle::ReadOnly { identity, .. } => {
+            Handle::ReadOnly { identity } => {
                 self.reopen(*identity, 0)?.read_exact_at(&mut bytes, offset)?;
             }
             Handle::Writable { file, .. } => file.read_exact_at(&mut bytes, offset)?,
@@ -211,11 +211,12 @@ impl DiskFile for OsFile {
         Ok(bytes)
     }
 
-    /// Only for sealed files: in others, a direct read would have to wait for their writes.
     fn read_directly(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
-        let Handle::ReadOnly { identity, direct } = &self.handle else { return None };
         self.range(offset, length)?;
-        direct.read((offset, length), |flags| self.reopen(*identity, flags))
+        self.direct.read((offset, length), |flags| match &self.handle {
+            Handle::ReadOnly { identity } => self.reopen(*identity, flags),
+            Handle::Writable { file, .. } => self.reopen(Identity::of(&file.metadata()?), flags),
+        })
     }
 
     fn lend(&self, offset: u64, length: usize) -> Option<&[u8]> {
@@ -322,7 +323,7 @@ impl DiskFile for OsFile {
 
     fn sync(&self) -> io::Result<()> {
         match &self.handle {
-            Handle::ReadOnly { identity, .. } => self.reopen(*identity, 0)?.sync_all(),
+            Handle::ReadOnly { identity } => self.reopen(*identity, 0)?.sync_all(),
             Handle::Writable { file, writes, ahead, .. } => {
                 writes.store(0, Ordering::Relaxed);
                 ahead.syncs.fetch_add(1, Ordering::Relaxed);

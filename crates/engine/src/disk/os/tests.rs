@@ -453,7 +453,8 @@ fn direct_reads_return_the_bytes_of_any_range() {
     // The folder for temporary files may be in memory, where there are no direct reads.
     let folder = Folder { directory: tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap() };
     let length = PAGE + 100;
-    assert_eq!(folder.create("file", length).read_directly(0, 8), None, "the file is not sealed");
+    let unsynced = folder.create("file", length).read_directly(0, 8);
+    assert_eq!(unsynced, Some(pattern(length)[..8].to_vec()));
     let (file, bytes) = (open(&folder.path("file"), Access::ReadOnly).unwrap(), pattern(length));
     for (offset, length) in [(0, 512), (8, 8), (4090, 20), (1000, 9000), (PAGE as usize - 8, 108)] {
         let read = file.read_directly(offset as u64, length);

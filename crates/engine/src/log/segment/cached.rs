@@ -109,6 +109,10 @@ impl Segment {
     /// Brings a record into the page cache.
     pub fn page_in(&self, guard: &Guard, offset: u64) {
         self.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
+        if !self.is_sealed() {
+            // The mapping of an open segment would also read the hundred pages around a fault.
+            self.open_file(guard).will_need(offset, PAGE as usize);
+        }
         let _ = self.stored_record(guard, offset, |_, _| ());
     }
 
