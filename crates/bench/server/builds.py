@@ -12,7 +12,6 @@ Needs Python 3.8, redis-benchmark, strace and valgrind.
 
 import argparse
 import contextlib
-import socket
 import statistics
 import subprocess
 import tempfile
@@ -21,6 +20,7 @@ import time
 from pathlib import Path
 
 from connection import Connection, Failed, fail, request
+from processes import Process, free_port, wait_for
 
 REQUESTS = 16_000
 TIMED_REQUESTS, ROUNDS = 100_000, 51
@@ -45,36 +45,35 @@ FIELDS = 1_000_000
 LONG_COMMANDS = [("HGETALL hash", 4 * FIELDS), ("COPY hash copy REPLACE", 0)]
 # Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
+# After each slow command, a worker checks whether it has waited for the disk. Under valgrind, any number of commands are slow.
+WITHOUT_SLOW_COMMANDS = ["--toggle-collect=*ColdReads*look*", "--collect-atstart=yes"]
 
 
 @contextlib.contextmanager
 def server(command, directory):
     """Starts a server, and gives its port and process."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     options = ["--port", str(port), "--dir", f"{directory}/store", "--admin-address", "", "--durability", "os"]
-    process = subprocess.Popen(command + options, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    process = Process(command + options)
+
+    def answers():
+        with Connection(port) as client:
+            return client.call("PING")
+
     try:
-        for _ in range(600):
-            with contextlib.suppress(ConnectionRefusedError), Connection(port) as client:
-                client.call("PING")
-                break
-            time.sleep(0.1)
-        else:
-            fail(f"{command[-1]} does not start")
+        wait_for("the server answers", answers, process)
         yield port, process
     finally:
-        process.kill()
-        process.wait()
+        process.stop()
 
 
-def instructions(program):
+def instructions(program, commands):
     """For each command, the instructions of a request: of the thread that has the most, which is the worker."""
     with tempfile.TemporaryDirectory() as directory:
         valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={directory}/out"]
-        with server([*WITHOUT_PRCTL, *valgrind, program, "--io-threads", "1"], directory) as (port, process):
-            for command in COMMANDS:
+        counted = [*WITHOUT_PRCTL, *valgrind, *WITHOUT_SLOW_COMMANDS, program, "--io-threads", "1"]
+        with server(counted, directory) as (port, process):
+            for command in commands:
                 subprocess.run(["callgrind_control", "--zero", str(process.pid)], check=True, capture_output=True)
                 options = f"-p {port} -c 1 -P 16 -n {REQUESTS} -r 10000 -q {command}"
                 subprocess.run(["redis-benchmark", *options.split()], check=True, capture_output=True)
@@ -152,11 +151,13 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs=2, metavar="PROGRAM")
     parser.add_argument("--part", choices=["instructions", "rates", "long-commands"])
+    parser.add_argument("--first", type=int, metavar="N", help="counts the instructions of the first N commands only")
     options = parser.parse_args()
+    commands = COMMANDS[: options.first]
     print("| what | old | new | ratio |\n|---|---:|---:|---:|")
     if options.part in (None, "instructions"):
-        for command, old, new in zip(COMMANDS, *map(instructions, options.programs)):
-            print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.2f} |", flush=True)
+        for command, old, new in zip(commands, *(instructions(it, commands) for it in options.programs)):
+            print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.3f} |", flush=True)
     if options.part in (None, "rates"):
         for command, rounds in zip(COMMANDS, rates(options.programs)):
             old, new = map(statistics.median, zip(*rounds))
