@@ -110,7 +110,7 @@ impl Drop for Pause<'_> {
 /// Reads that include displaced entries.
 impl Index {
     /// As [`find`](Index::find), but also finds `key` if another key has displaced its entry.
-    #[inline]
+    #[inline(always)]
     pub fn find_key<E>(
         &self,
         guard: &Guard,
@@ -186,9 +186,9 @@ impl Index {
         let counts = self.counts();
         let mut entries = self.entries_under(&counts, table);
         let list = self.displaced.list(self.position(table));
-        let copy =
-            |(bits, by): (&u64, &Box<[u8]>)| Displaced { entry: entry_of(*bits), by: by.clone() };
-        let displaced: Vec<_> = list.iter().flat_map(|list| list.iter()).map(copy).collect();
+        let displaced: Vec<_> = (list.iter().flat_map(|list| list.iter()))
+            .map(|(bits, by)| Displaced { entry: entry_of(*bits), by: by.clone() })
+            .collect();
         entries.extend(displaced.iter().map(|displaced| displaced.entry));
         (entries, displaced)
     }

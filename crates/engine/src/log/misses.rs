@@ -38,7 +38,7 @@ pub enum Waiting {
 
 impl Waiting {
     /// Applies to the reads of this thread in `read`, which must not write to a store.
-    #[inline]
+    #[inline(always)]
     pub fn during<T>(self, read: impl FnOnce() -> T) -> T {
         let _restored = (self == Waiting::Refused).then(|| Restored(WAITING.replace(self)));
         read()

@@ -175,8 +175,8 @@ impl Contents {
         let Ok(_) = keyspace.index.find(guard, self.hash(key), key, look);
     }
 
-    /// Loads the buckets of those keys that are in hashed keyspaces, and the start of the records
-    /// that may match, into the CPU cache. All loads run in parallel.
+    /// Loads the buckets of those keys that are in hashed keyspaces, and the start of the first
+    /// record that may match, into the CPU cache. All loads run in parallel.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = Wanted<'k>> + Clone, guard: &Guard) {
         let keys = keys.filter(|(keyspace, ..)| matches!(keyspace.index, KeyIndex::Hashed(_)));
         keys.clone().for_each(|(keyspace, hash, _)| keyspace.index.touch(guard, hash));
@@ -184,7 +184,7 @@ impl Contents {
         for (keyspace, hash, key) in keys {
             let load = |location: Location| {
                 records.prefetch(location);
-                Ok::<_, std::convert::Infallible>(false)
+                Ok::<_, std::convert::Infallible>(true)
             };
             let Ok(_) = keyspace.index.find(guard, hash, key, load);
         }

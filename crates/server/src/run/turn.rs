@@ -82,7 +82,7 @@ impl<'s> Turn<'s> {
     }
 
     /// Whether reads are likely to need the disk.
-    #[inline]
+    #[inline(always)]
     pub fn is_cold(&self) -> bool {
         self.access.data.store.exceeds_memory() || self.cold_reads.is_active(self.began)
     }
