@@ -214,9 +214,9 @@ impl Decoder {
     /// Parses the number of words.
     fn begin(&mut self, bytes: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
         let Some(line) = line_at(bytes, 1, ProtocolError::CountLine)? else { return Ok(false) };
-        let count = number(line).ok_or(ProtocolError::Count)?;
+        let count = line.number.ok_or(ProtocolError::Count)?;
         self.reset();
-        self.at = 1 + line.len() + 2;
+        self.at = 1 + line.length + 2;
         let count = usize::try_from(count).unwrap_or(0);
         if count > limits.arguments {
             return Err(match limits.caller {
@@ -241,7 +241,7 @@ impl Decoder {
         let Some(line) = line_at(bytes, self.at + 1, ProtocolError::LengthLine)? else {
             return Ok(None);
         };
-        let length = number(line).and_then(|n| usize::try_from(n).ok());
+        let length = line.number.and_then(|n| usize::try_from(n).ok());
         let length = length.ok_or(ProtocolError::Length)?;
         if length > limits.bulk {
             return Err(match limits.caller {
@@ -249,7 +249,7 @@ impl Decoder {
                 Caller::Unknown => ProtocolError::UnauthenticatedLength,
             });
         }
-        self.at += 1 + line.len() + 2;
+        self.at += 1 + line.length + 2;
         Ok(Some(length))
     }
 
@@ -289,17 +289,41 @@ impl Decoder {
     }
 }
 
-/// The line that begins at `start`, without its end.
+/// A line that should hold a count or a length.
+struct NumberLine {
+    /// `None` if the line holds something else.
+    number: Option<i64>,
+    /// Bytes, without the end of the line.
+    length: usize,
+}
+
+/// The line that begins at `start`, or `None` if it is incomplete.
+#[inline(always)]
 fn line_at(
     bytes: &[u8],
     start: usize,
     too_long: ProtocolError,
-) -> Result<Option<&[u8]>, ProtocolError> {
+) -> Result<Option<NumberLine>, ProtocolError> {
+    let digit = |byte: u8| i64::from(byte - b'0');
     let rest = bytes.get(start..).unwrap_or_default();
     // Most of these lines have one or two digits.
+    let (number, length) = match *rest {
+        [ones @ b'0'..=b'9', b'\r', _, ..] => (digit(ones), 1),
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
+            (10 * digit(tens) + digit(ones), 2)
+        }
+        _ => return any_line(rest, too_long),
+    };
+    Ok(Some(NumberLine { number: Some(number), length }))
+}
+
+/// As [`line_at`], for a line of any length at the beginning of `rest`.
+fn any_line(rest: &[u8], too_long: ProtocolError) -> Result<Option<NumberLine>, ProtocolError> {
     let short = rest.iter().take(8).position(|byte| *byte == b'\r');
     match short.or_else(|| memchr(b'\r', &rest[..rest.len().min(MAX_HEADER_LINE)])) {
-        Some(end) if end + 1 < rest.len() => Ok(Some(&rest[..end])),
+        Some(length) if length + 1 < rest.len() => {
+            Ok(Some(NumberLine { number: number(&rest[..length]), length }))
+        }
         None if rest.len() > MAX_HEADER_LINE => Err(too_long),
         _ => Ok(None),
     }
