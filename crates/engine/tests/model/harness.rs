@@ -453,7 +453,11 @@ impl Harness {
         if let (Some(bytes), Maintenance::Manual) =
             (self.reference.record_bytes(), self.setup.maintenance)
         {
-            assert_eq!(stats.live_bytes, bytes, "{stats:?}");
+            match stats.compressed_bytes {
+                0 => assert_eq!(stats.live_bytes, bytes, "{stats:?}"),
+                // The model knows only the sizes before compression.
+                _ => assert!(stats.live_bytes <= bytes, "more than {bytes}: {stats:?}"),
+            }
         }
     }
 
