@@ -125,8 +125,8 @@ impl Run<'_> {
     /// Generous: it is there for a store that hangs, not for one that is slow.
     fn time_limit(&self, settings: &Settings) -> Duration {
         let keys = settings.keys.max(settings.memory_keys) as f64;
-        let timed =
-            settings.limit + settings.runs as f64 * (settings.seconds * 4.0 + settings.idle_timeout);
+        let timed = settings.limit
+            + settings.runs as f64 * (settings.seconds * 4.0 + settings.idle_timeout);
         let derived = 120.0 + 2.0 * timed + settings.idle_timeout + keys / 10_000.0;
         Duration::from_secs_f64(self.args.child_limit.unwrap_or(derived))
     }
