@@ -321,7 +321,13 @@ impl WireClient {
         done
     }
 
-    fn record_answer(&self, index: usize, answer: Answered, rest: &mut Rest, tally: &mut Tally) -> usize {
+    fn record_answer(
+        &self,
+        index: usize,
+        answer: Answered,
+        rest: &mut Rest,
+        tally: &mut Tally,
+    ) -> usize {
         match answer {
             Answered::Done => return 1,
             Answered::Missing => {
