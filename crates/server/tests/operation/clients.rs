@@ -95,10 +95,13 @@ fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     ask(&mut writer, "", ":33554432\r\n");
 }
 
-/// The number of threads for long scripts in this process.
 #[cfg(target_os = "linux")]
-fn script_threads() -> usize {
-    let tasks = std::fs::read_dir("/proc/self/task").unwrap();
+const LONG_SCRIPT: &str = "EVAL 'local n = 0 for i = 1, 20000000 do n = n + 1 end return 1' 0\r\n";
+
+/// The number of threads for long scripts in a process.
+#[cfg(target_os = "linux")]
+fn script_threads(process: u32) -> usize {
+    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let names = tasks.filter_map(|task| {
         let name = task.ok()?.path().join("comm");
         // The thread may have ended meanwhile.
@@ -107,22 +110,28 @@ fn script_threads() -> usize {
     names.filter(|name| name.starts_with("aryavarth-lua-")).count()
 }
 
-/// No other test of this process runs a long script.
+/// The server is a process of its own, because other tests of this process run long scripts.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_threads_for_long_scripts_start_with_the_first_one() {
-    let service = Service::start(&[]);
-    let mut client = service.connect();
+    let server = aryavarth_testkit::TestServer::new().with_port().start();
+    let threads = || script_threads(server.process_id());
+    let mut client = super::service::connect(server.port());
     ask(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
-    assert_eq!(script_threads(), 0);
-    let long = "EVAL 'local n = 0 for i = 1, 20000000 do n = n + 1 end return 1' 0\r\n";
-    ask(&mut client, long, ":1\r\n");
-    eventually("all have started", || script_threads() == 4);
-    ask(&mut client, long, ":1\r\n");
-    assert_eq!(script_threads(), 4);
-    drop(client);
+    assert_eq!(threads(), 0);
+    ask(&mut client, LONG_SCRIPT, ":1\r\n");
+    eventually("all have started", || threads() == 4);
+    ask(&mut client, LONG_SCRIPT, ":1\r\n");
+    assert_eq!(threads(), 4);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_threads_for_long_scripts_end_with_the_server() {
+    let service = Service::start(&[]);
+    ask(&mut service.connect(), LONG_SCRIPT, ":1\r\n");
     drop(service);
-    eventually("they end with the server", || script_threads() == 0);
+    eventually("they have ended", || script_threads(std::process::id()) == 0);
 }
 
 #[test]
