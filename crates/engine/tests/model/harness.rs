@@ -455,8 +455,8 @@ impl Harness {
         {
             match stats.compressed_bytes {
                 0 => assert_eq!(stats.live_bytes, bytes, "{stats:?}"),
-                // The model knows only the sizes before compression.
-                _ => assert!(stats.live_bytes <= bytes, "more than {bytes}: {stats:?}"),
+                // The model lacks the compressed sizes, and the dictionaries, which are live.
+                compressed => assert!(stats.live_bytes <= bytes + compressed, "{bytes} {stats:?}"),
             }
         }
     }
