@@ -96,7 +96,7 @@ fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
 }
 
 #[cfg(target_os = "linux")]
-const LONG_SCRIPT: &str = "EVAL 'local n = 0 for i = 1, 20000000 do n = n + 1 end return 1' 0\r\n";
+const LONG_SCRIPT: &str = "EVAL 'local n = 0 for i = 1, 4000000 do n = n + 1 end return 1' 0\r\n";
 
 /// The number of threads for long scripts in a process.
 #[cfg(target_os = "linux")]
@@ -113,16 +113,16 @@ fn script_threads(process: u32) -> usize {
 /// The server is a process of its own, because other tests of this process run long scripts.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_threads_for_long_scripts_start_with_the_first_one() {
+fn each_long_script_starts_a_thread_up_to_four() {
     let server = aryavarth_testkit::TestServer::new().with_port().start();
     let threads = || script_threads(server.process_id());
     let mut client = super::service::connect(server.port());
     ask(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
     assert_eq!(threads(), 0);
-    ask(&mut client, LONG_SCRIPT, ":1\r\n");
-    eventually("all have started", || threads() == 4);
-    ask(&mut client, LONG_SCRIPT, ":1\r\n");
-    assert_eq!(threads(), 4);
+    for expected in [1, 2, 3, 4, 4] {
+        ask(&mut client, LONG_SCRIPT, ":1\r\n");
+        eventually("the thread has started", || threads() == expected);
+    }
 }
 
 #[cfg(target_os = "linux")]
