@@ -31,7 +31,7 @@ fn options(budget: u64) -> Options {
 fn cold_store(budget: u64) -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
     let store = KvStore::open_with("/store", options(budget).disk(Arc::new(disk.clone()))).unwrap();
-    (0..KEYS).for_each(|number| _ = store.set(key(number), value(number)).unwrap());
+    (0..KEYS).for_each(|number| store.set(key(number), value(number)).unwrap());
     store.set_memory_budget(budget);
     disk.evict_pages();
     (disk, store)
@@ -169,7 +169,7 @@ fn a_miss_in_a_segment_that_is_gone_is_ignored() {
     let (_, store) = cold_store(BUDGET);
     assert!(Waiting::Refused.during(|| store.get(key(0))).is_err());
     let misses = Misses::take();
-    (0..KEYS).for_each(|number| _ = store.set(key(number), "new").unwrap());
+    (0..KEYS).for_each(|number| store.set(key(number), "new").unwrap());
     store.compact().unwrap();
     store.fetch(misses);
     assert_eq!((store.get(key(0)).unwrap(), store.stats().cached_records), (Some("new".into()), 0));
