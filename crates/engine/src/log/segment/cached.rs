@@ -156,7 +156,7 @@ impl Segment {
         kept.map(|(cache, record)| cache.insert(self.place(offset), record)).is_some()
     }
 
-    /// Removes a record from the record cache, because no key has it any more.
+    /// Removes a stale record from the record cache.
     #[inline]
     pub fn forget(&self, offset: u64) {
         if let Some(cache) = self.memory.cache() {
