@@ -4,6 +4,8 @@
 //!  segment  │███      ███      ███      ███      │     a few large reads
 //! ```
 
+mod secrets;
+
 use crate::compression::{self, Dictionary, Encoder};
 use crate::error::Result;
 use crate::keyspaces::catalog::KeyspaceKind;
@@ -114,11 +116,17 @@ impl Sample {
         segment.records_length() as f64 * self.live as f64 / self.read.max(1) as f64
     }
 
-    /// A dictionary from every second value.
+    /// A dictionary from every second value. It has only text that several of them share.
     pub fn train(&self, segment_size: u64) -> Option<Dictionary> {
-        let pieces = || self.values.iter().step_by(2).flat_map(|value| value.chunks(PIECE));
+        let values: Vec<_> = self.values.iter().step_by(2).map(Vec::as_slice).collect();
+        let text = secrets::scrambled(&values);
+        let pieces = || {
+            let mut rest = &text[..];
+            let originals = values.iter().flat_map(|value| value.chunks(PIECE));
+            originals.filter_map(move |piece| rest.split_off(..piece.len()))
+        };
         let longest = Dictionary::LONGEST.min((segment_size / PART_OF_SEGMENT) as usize);
-        let size = longest.min(pieces().map(<[u8]>::len).sum::<usize>() / PART_OF_TRAINING);
+        let size = longest.min(text.len() / PART_OF_TRAINING);
         let trained = (size >= SHORTEST_TRAINED).then(|| compression::train(pieces(), size));
         let bytes = trained.flatten().or_else(|| {
             // The zero keeps zstd from taking a user's value for a trained dictionary.

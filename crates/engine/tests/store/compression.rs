@@ -4,6 +4,7 @@
 mod corruption;
 mod fixture;
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,6 +126,24 @@ fn json_sessions_take_a_third_of_their_space() {
     disk.flip_bit(&segments(&disk)[0], 5000, 0);
     let store = open(&disk, Compression::Never);
     assert_eq!(store.get(key(7777)).unwrap(), Some(session(7777).into_bytes()));
+}
+
+#[test]
+fn no_dictionary_keeps_a_part_of_a_removed_value() {
+    let token = |number: u64| format!("{:016x}{:016x}", random(number + KEYS), random(!number));
+    let session = |number| [&value(0)[..150], token(number).as_bytes(), &value(0)[150..]].concat();
+    let disk = SimDisk::new();
+    let store = open(&disk, Compression::Always);
+    (0..KEYS).for_each(|number| store.set(key(number), session(number)).unwrap());
+    store.compact().unwrap();
+    let removed = || (0..KEYS).filter(|number| number % 3 != 0);
+    removed().for_each(|number| assert!(store.remove(key(number)).unwrap()));
+    store.compact().unwrap();
+    assert!(store.stats().compressed_bytes > 0);
+    let files: Vec<u8> = segments(&disk).iter().flat_map(|path| disk.contents(path)).collect();
+    let pieces: HashSet<_> = files.windows(10).collect();
+    let is_left = |it: &String| it.as_bytes().windows(10).any(|piece| pieces.contains(piece));
+    assert_eq!(removed().map(token).filter(is_left).count(), 0);
 }
 
 #[test]
