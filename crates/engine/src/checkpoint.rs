@@ -19,7 +19,8 @@
 //! Version 2 has the tables of the other keyspaces. It is used if the manifest lists keyspaces. The
 //! default keyspace is in this list too, without tables, if it was cleared. An ordered keyspace has
 //! no tables: the [`leaves`] of its tree follow. Version 3 also counts the ranges of keys that were
-//! removed before: as `removed` of a keyspace with the number 65 536, which has no tables.
+//! removed before: as `removed` of a keyspace with the number 65 536, which has no tables. Version 4
+//! has [`displaced`] entries. They follow the number 65 537, whose `removed` is their length in bytes.
 //!
 //! Flags: 1, the whole segment is read when the store is opened; 2, it may contain `Deadline`
 //! records; 4, such records may refer to values in it.
@@ -40,12 +41,12 @@
 //! - The tables of a keyspace are used only if it was not cleared or created since. Its valid
 //!   records are then all replayed. Likewise, the keys of a range that was removed since are removed
 //!   from the copy before the replay.
-//! - The copy has at most one entry for each key. Entries that were displaced before it began are
-//!   verified. For a tag with later ones, it has exactly the covered records, displaced or not. These
-//!   were all current when it began, and the replay adds the others.
+//! - A table and its displaced entries are copied atomically. Displaced entries whose
+//!   records are not covered are omitted, as the replay finds these records.
 //! - An invalid checkpoint is not used at all. That costs time, but never data.
 
 mod covered;
+mod displaced;
 mod leaves;
 mod load;
 mod reader;
@@ -74,13 +75,12 @@ const KEYSPACE_LENGTH: usize = 20;
 const TRAILER_LENGTH: usize = 16;
 /// Stands for the number of a keyspace where the removed ranges are counted.
 const REMOVALS: u32 = 1 << 16;
+/// Stands for the number of a keyspace before the displaced entries.
+const DISPLACED: u32 = REMOVALS + 1;
 const HAS_DEADLINES: u64 = 2;
 const IS_REFERENCED: u64 = 4;
 /// A checkpoint is due when the log has grown by this multiple of the index size.
 const INDEX_RATIO: u64 = 2;
-/// A checkpoint verifies all displaced entries, which may read the whole log. So it waits up to this
-/// many intervals until there are many of them.
-const BLIND_INTERVALS: u64 = 4;
 
 /// Decides when a checkpoint is due, and writes it.
 pub struct Checkpointer {
@@ -127,9 +127,7 @@ impl Checkpointer {
     pub fn is_due(&self) -> bool {
         let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
         let interval = self.options.checkpoint_interval.max(INDEX_RATIO * index);
-        let backlog = &self.contents.keyspaces.backlog;
-        let waits = !backlog.is_empty() && !backlog.is_large(&self.contents.segments);
-        self.uncovered() / if waits { BLIND_INTERVALS } else { 1 } >= interval
+        self.uncovered() >= interval
     }
 
     /// Whether to write a checkpoint when the store is closed. That is so if the next opening would

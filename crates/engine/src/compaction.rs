@@ -50,7 +50,7 @@ use self::choose::{IDLE_TRIGGER, Survey};
 pub use self::gather::Gathering;
 pub use self::survivors::Survivors;
 use crate::checkpoint::Checkpointer;
-use crate::error::{Error, Result, unless_full, unless_unreadable};
+use crate::error::{Error, Result, unless_full};
 use crate::keyspaces::blind;
 use crate::log::end::LogEnd;
 use crate::log::reserve::Fullness;
@@ -67,8 +67,9 @@ use crate::throttle::Throttle;
 const WORTHWHILE: u64 = 1 << 20;
 /// Stale bytes that `Maintenance::OnClose` ignores.
 const NEGLIGIBLE: u64 = 4 << 20;
-/// How much gathering yields to other threads. Less than compaction, as readers wait for its result.
-const GATHER_YIELDING: f64 = 0.25;
+/// How much gathering and compression yield to other threads. Less than compaction, as readers wait
+/// for their results.
+const REARRANGE_YIELDING: f64 = 0.25;
 
 /// How much compaction should free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,8 +80,10 @@ pub enum Effort {
     Idle,
     /// Everything that is stale.
     Full,
-    /// Nothing: the background work copies records in order to gather them.
+    /// No stale data: the background work copies records to gather them.
     Gather,
+    /// No stale data: the background work copies values to compress them.
+    Shrink,
     /// What is worth the work on a nearly full disk.
     ForWrites,
     /// Anything at all, because there is no space for removes.
@@ -273,13 +276,13 @@ impl Compactor {
             return Ok(());
         }
         if self.checkpointer.is_due() {
-            unless_unreadable(unless_full(match effort {
-                // Gathering makes many checkpoints due. Slow ones would take most of its time.
-                Effort::Gather => {
+            unless_full(match effort {
+                // This work makes many checkpoints due. Slow ones would take most of its time.
+                Effort::Gather | Effort::Shrink => {
                     self.checkpointer.write_throttled(survivors, self.throttle(effort))
                 }
                 _ => self.checkpointer.write_during_maintenance(survivors),
-            }))?;
+            })?;
         }
         blind::verify_if_due(&self.segments, &self.contents.keyspaces);
         Ok(())
@@ -296,7 +299,7 @@ impl Compactor {
         let budget = if is_urgent { u64::MAX } else { self.options.compaction_budget };
         let yielding = match effort {
             Effort::Busy => 1.0 - urgency(stale, total, self.options.compaction_trigger),
-            Effort::Gather => GATHER_YIELDING,
+            Effort::Gather | Effort::Shrink => REARRANGE_YIELDING,
             _ => 0.0,
         };
         Throttle::new(&self.segments, &self.signals, self.options.maintenance, budget)

@@ -39,6 +39,8 @@ pub const FORMAT_VERSION: u32 = 1;
 pub const CHECKPOINT_KEYSPACES_VERSION: u32 = 2;
 /// Version of a checkpoint that counts the removed ranges.
 pub const CHECKPOINT_RANGES_VERSION: u32 = 3;
+/// Version of a checkpoint with displaced entries.
+pub const CHECKPOINT_DISPLACED_VERSION: u32 = 4;
 /// Version of a manifest whose log may contain `Deadline` records. Older releases read the manifest
 /// first and refuse the store by this number. Otherwise they would report corruption.
 pub const DEADLINES_VERSION: u32 = 2;

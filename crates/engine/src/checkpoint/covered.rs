@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use super::{Checkpointer, Replay, SegmentRecord};
-use crate::error::Result;
 use crate::ids::{Location, Sequence};
-use crate::index::{Entry, Index, TableNumber};
+use crate::index::{Displaced, Entry, Index, TableNumber};
+use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::Catalog;
-use crate::keyspaces::{KeyspaceState, Keyspaces, blind};
 use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
 use crate::log::{Segment, Segments};
 use crate::manifest::Role;
@@ -75,30 +74,16 @@ impl Covered<'_> {
         Covered { segments, keyspaces, removals, before }
     }
 
-    /// Verifies the entries that were displaced before the checkpoint began.
-    ///
-    /// # Errors
-    /// If one of their records cannot be read.
-    pub(super) fn verify_displaced(&mut self, keyspaces: &Keyspaces) -> Result<()> {
-        if blind::verify_all(self.segments, keyspaces)? == 0 {
-            return Ok(());
-        }
-        // The copy will lack the records that became stale meanwhile, so no replay counts them.
-        for (segment, record) in &mut self.before {
-            let stale = segment.usage().stale;
-            if record.covered >= segment.end() {
-                record.usage.stale = stale;
-            }
-        }
-        Ok(())
-    }
-
-    /// The entries of a table that the checkpoint contains.
-    pub(super) fn entries(&self, index: &Index, table: TableNumber) -> Vec<Entry> {
-        let (mut entries, displaced) = index.entries_with_displaced(table);
-        let has_displaced = |tag| displaced.binary_search_by_key(&tag, |it| it.entry.tag()).is_ok();
-        entries.retain(|entry| !has_displaced(entry.tag()) || self.covers(entry.location()));
-        entries
+    /// The entries of a table that the checkpoint contains, and the displaced ones.
+    pub(super) fn entries(
+        &self,
+        index: &Index,
+        table: TableNumber,
+    ) -> (Vec<Entry>, Vec<Displaced>) {
+        let (mut entries, mut displaced) = index.entries_with_displaced(table);
+        entries.truncate(entries.len() - displaced.len());
+        displaced.retain(|displaced| self.covers(displaced.entry.location()));
+        (entries, displaced)
     }
 
     fn covers(&self, location: Location) -> bool {
@@ -129,25 +114,5 @@ impl Covered<'_> {
             });
         }
         records
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::keyspaces::blind::tests::{twins, with_cold};
-    use crate::keyspaces::key_index::KeyIndex;
-
-    #[test]
-    fn an_entry_that_is_displaced_during_a_checkpoint_stands_for_its_successor() {
-        let [key, ..] = twins();
-        let (_disk, store) = with_cold(&key);
-        let covered = Covered::now(&store.core().checkpointer);
-        let KeyIndex::Hashed(index) = &covered.keyspaces[0].0.index else { unreachable!() };
-        let table = store.contents().hash(key.as_bytes()).table();
-        let before = covered.entries(index, table);
-        store.set(&key, "new").unwrap();
-        assert!(store.len_needs_disk());
-        assert_eq!(covered.entries(index, table), before);
     }
 }

@@ -3,17 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::leaves;
 use super::reader::Reader;
-use super::{HEADER_LENGTH, SegmentRecord};
+use super::{HEADER_LENGTH, SegmentRecord, displaced, leaves};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, SegmentSlot, Sequence};
-use crate::index::{Entry, TableNumber};
+use crate::index::{Displaced, Entry, HashSeed, Index, KeyHash, TableNumber};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_RANGES_VERSION, Names};
+use crate::names::{CHECKPOINT_DISPLACED_VERSION, CHECKPOINT_MAGIC, Names};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 
@@ -28,11 +27,21 @@ pub(super) struct StoredIndex {
     pub(super) parts: Vec<std::ops::Range<u64>>,
 }
 
+/// The part of a checkpoint between its header and its segments.
+pub(super) struct StoredIndexes {
+    pub(super) indexes: Vec<StoredIndex>,
+    /// The position of the displaced entries.
+    pub(super) displaced: std::ops::Range<u64>,
+    /// How many ranges of keys were removed before.
+    pub(super) removals: u64,
+}
+
 /// A valid checkpoint that was read from disk.
 #[derive(Debug)]
 pub struct Checkpoint {
     file: Arc<dyn DiskFile>,
     indexes: Vec<StoredIndex>,
+    displaced: std::ops::Range<u64>,
     /// How many ranges of keys were removed before.
     pub removals: u64,
     pub segments: Vec<SegmentRecord>,
@@ -59,19 +68,19 @@ impl Checkpoint {
             return Err(reader.corrupt(0, "this is not a checkpoint of this store"));
         }
         let version = u32_at(&header, 8);
-        if version > CHECKPOINT_RANGES_VERSION {
+        if version > CHECKPOINT_DISPLACED_VERSION {
             return Err(Error::NewerFormat { path, version });
         }
         if u32_at(&header, 12) as usize != TableNumber::COUNT {
             return Err(reader.corrupt(12, "the count of tables is not valid"));
         }
         let (segments_start, segments) = reader.segments(&header)?;
-        let (indexes, removals) = reader.indexes(segments_start)?;
+        let StoredIndexes { indexes, displaced, removals } = reader.indexes(segments_start)?;
         if file.has_faulted() {
             return Err(reader.corrupt(0, "a part of the file could not be read"));
         }
         let next_sequence = Sequence(u64_at(&header, 24));
-        Ok(Some(Checkpoint { file, indexes, removals, segments, next_sequence }))
+        Ok(Some(Checkpoint { file, indexes, displaced, removals, segments, next_sequence }))
     }
 
     /// Fills the empty indexes of the keyspaces. `places` returns the current slot and the end of a
@@ -83,7 +92,7 @@ impl Checkpoint {
     /// [`Error::Io`] if the file can no longer be read. The indexes are then incomplete.
     pub fn restore(
         &self,
-        keyspaces: &Keyspaces,
+        (keyspaces, seed): (&Keyspaces, HashSeed),
         places: impl Fn(SegmentId) -> Option<(SegmentSlot, u64)>,
         path: &Path,
     ) -> Result<Vec<Location>> {
@@ -96,10 +105,15 @@ impl Checkpoint {
             covered[slot] = current[slot].map(|(slot, end)| (slot, end.min(segment.covered)));
         }
         let end = self.indexes.iter().flat_map(|stored| &stored.parts).next_back();
-        let end = end.map_or(0, |range| range.end);
+        let end = end.map_or(0, |range| range.end).max(self.displaced.end);
         let all = self.file.read(0, end as usize).map_err(|e| Error::io("read", path, e))?;
         let (guard, mut entries, mut abandoned) = (pin(), Vec::new(), Vec::new());
+        let invalid = || Error::corrupt(path, self.displaced.start, "an entry is not valid");
         for stored in &self.indexes {
+            let displaced = |places| {
+                let bytes = &all[self.displaced.start as usize..self.displaced.end as usize];
+                displaced::decode(bytes, stored.keyspace, places).ok_or_else(invalid)
+            };
             let keyspace = keyspaces.get(stored.keyspace, &guard);
             let is_current = |keyspace: &&Arc<KeyspaceState>| {
                 keyspace.removed() == stored.removed && keyspace.kind == stored.kind
@@ -116,6 +130,9 @@ impl Checkpoint {
                         read_entries(&all, range, &current, path, &mut entries)?;
                         index.restore(table, entries.iter().copied());
                     }
+                    for entry in displaced(&current)? {
+                        displace((keyspaces, seed), index, &entry).ok_or_else(invalid)?;
+                    }
                 }
                 None if stored.kind == KeyspaceKind::Ordered => {
                     for block in &stored.parts {
@@ -127,6 +144,7 @@ impl Checkpoint {
                         read_entries(&all, range, &covered, path, &mut entries)?;
                         abandoned.extend(entries.iter().map(|entry| entry.location()));
                     }
+                    abandoned.extend(displaced(&covered)?.iter().map(|it| it.entry.location()));
                 }
             }
         }
@@ -135,6 +153,19 @@ impl Checkpoint {
         }
         Ok(abandoned)
     }
+}
+
+/// Adds a displaced entry to an index. `None` if it does not fit its key, or is there already.
+fn displace(
+    (keyspaces, seed): (&Keyspaces, HashSeed),
+    index: &Index,
+    Displaced { entry, by }: &Displaced,
+) -> Option<()> {
+    let hash = KeyHash::of(seed, by);
+    let is_valid = hash.tag() == entry.tag()
+        && !index.contains(&pin(), hash, entry.location())
+        && index.displaced(hash.table(), *entry).is_none();
+    is_valid.then(|| index.writer().displace(hash, by, entry.location(), &keyspaces.backlog.bytes))
 }
 
 /// By the slot of a segment in the checkpoint: its current slot, and the end of the records to use.

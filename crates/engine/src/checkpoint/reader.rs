@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
 
-use super::load::StoredIndex;
+use super::load::{StoredIndex, StoredIndexes};
 use super::{
-    HAS_DEADLINES, HEADER_LENGTH, IS_REFERENCED, KEYSPACE_LENGTH, REMOVALS, Replay, SEGMENT_LENGTH,
-    SegmentRecord, TRAILER_LENGTH, table_checksum,
+    DISPLACED, HAS_DEADLINES, HEADER_LENGTH, IS_REFERENCED, KEYSPACE_LENGTH, REMOVALS, Replay,
+    SEGMENT_LENGTH, SegmentRecord, TRAILER_LENGTH, table_checksum,
 };
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
@@ -68,9 +68,8 @@ impl Reader<'_> {
         Ok((start, block.chunks_exact(SEGMENT_LENGTH).map(segment).collect()))
     }
 
-    /// Checks all tables. Returns the positions of their entries, and the number of ranges that were
-    /// removed before.
-    pub(super) fn indexes(&self, end: u64) -> Result<(Vec<StoredIndex>, u64)> {
+    /// Checks all tables. Returns the positions of their entries.
+    pub(super) fn indexes(&self, end: u64) -> Result<StoredIndexes> {
         // Reads all tables at once, because each read may be a system call.
         let all = self.bytes(0, end as usize)?;
         let mut at = HEADER_LENGTH as u64;
@@ -78,7 +77,7 @@ impl Reader<'_> {
         let (kind, removed) = (KeyspaceKind::Hashed, Sequence(0));
         let parts = self.tables(&all, &mut at, default, count)?;
         let mut indexes = vec![StoredIndex { keyspace: default, kind, removed, parts }];
-        let mut removals = 0;
+        let (mut removals, mut displaced) = (0, 0..0);
         while at < end {
             let after = at + KEYSPACE_LENGTH as u64;
             let block = self.part(&all, at, after)?;
@@ -90,6 +89,17 @@ impl Reader<'_> {
             at = after;
             if u32_at(block, 0) == REMOVALS {
                 removals = removed.0;
+                continue;
+            }
+            if u32_at(block, 0) == DISPLACED {
+                displaced = at..at.saturating_add(removed.0);
+                let checksum = crc32c::crc32c(self.part(&all, at, displaced.end)?);
+                at = displaced.end + 4;
+                if checksum != u32_at(self.part(&all, displaced.end, at)?, 0) {
+                    return Err(
+                        self.corrupt(after, "the checksum of displaced entries does not match")
+                    );
+                }
                 continue;
             }
             if keyspace == default {
@@ -105,7 +115,7 @@ impl Reader<'_> {
         if at != end {
             return Err(self.corrupt(at, "the tables do not end where the segments begin"));
         }
-        Ok((indexes, removals))
+        Ok(StoredIndexes { indexes, displaced, removals })
     }
 
     /// Checks the tables of one keyspace, and moves `at` to their end.

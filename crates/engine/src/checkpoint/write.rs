@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use super::covered::Covered;
 use super::leaves::OrderedCopy;
 use super::writer::Writer;
-use super::{Checkpointer, HEADER_LENGTH, REMOVALS};
+use super::{Checkpointer, HEADER_LENGTH, REMOVALS, displaced};
 use crate::compaction::Survivors;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::index::{Index, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::names::{
-    CHECKPOINT_KEYSPACES_VERSION, CHECKPOINT_MAGIC, CHECKPOINT_RANGES_VERSION, FORMAT_VERSION,
-    temporary,
+    CHECKPOINT_DISPLACED_VERSION, CHECKPOINT_KEYSPACES_VERSION, CHECKPOINT_MAGIC,
+    CHECKPOINT_RANGES_VERSION, FORMAT_VERSION, temporary,
 };
 use crate::throttle::Throttle;
 
@@ -24,8 +24,7 @@ impl Checkpointer {
     /// Writes a new checkpoint.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::DiskFull`], and [`Error::Corrupt`] for the record of a displaced entry.
-    /// The old checkpoint then remains valid.
+    /// [`Error::Io`], [`Error::DiskFull`]. The old checkpoint then remains valid.
     pub fn write(&self) -> Result<()> {
         let mut survivors = self.maintenance.lock();
         self.write_throttled(&mut survivors, self.throttle(u64::MAX))
@@ -75,7 +74,6 @@ impl Checkpointer {
             covered = Covered::now(self);
         }
         let next_sequence = segments.next_sequence();
-        covered.verify_displaced(&self.contents.keyspaces)?;
         let (disk, names) = (&*segments.disk, &segments.names);
         let path = temporary(&names.checkpoint());
         let _ = disk.remove(&path);
@@ -86,7 +84,8 @@ impl Checkpointer {
         let most = (self.contents.keyspaces.len() + (1 << 16)) * 16
             + (1 << 20) * 4
             + tables * 16
-            + ordered;
+            + ordered
+            + self.contents.keyspaces.backlog.max_bytes(segments);
         let mut out = Writer::create(disk, &path, most)?;
         let mut header = Vec::with_capacity(HEADER_LENGTH);
         header.extend_from_slice(&CHECKPOINT_MAGIC);
@@ -100,6 +99,7 @@ impl Checkpointer {
         header.extend_from_slice(&segments.store.to_le_bytes());
         header.extend_from_slice(&next_sequence.0.to_le_bytes());
         out.put(&header)?;
+        let mut displaced = Vec::new();
         for ((keyspace, removed), copy) in covered.keyspaces.iter().zip(copies) {
             let tables = match &keyspace.index {
                 KeyIndex::Hashed(index) => index.tables().len(),
@@ -110,7 +110,8 @@ impl Checkpointer {
             }
             match (&keyspace.index, copy) {
                 (KeyIndex::Hashed(index), _) => {
-                    put_tables(&mut out, &covered, keyspace.number, index, &mut throttle)?;
+                    let out = (&mut out, &mut displaced);
+                    put_tables(out, &covered, keyspace.number, index, &mut throttle)?;
                 }
                 (KeyIndex::Ordered(_), copy) => {
                     copy.into_iter().try_for_each(|copy| copy.write(&mut out, &mut throttle))?;
@@ -122,6 +123,11 @@ impl Checkpointer {
         }
         if covered.removals > 0 {
             out.put_keyspace(REMOVALS, 0, covered.removals)?;
+        }
+        if !displaced.is_empty() {
+            out.put_displaced(&displaced)?;
+            header[8..12].copy_from_slice(&CHECKPOINT_DISPLACED_VERSION.to_le_bytes());
+            out.replace_header(&header)?;
         }
         // The records must be durable before the checkpoint that refers to them.
         self.syncer.sync()?;
@@ -149,15 +155,17 @@ impl Checkpointer {
     }
 }
 
+/// Writes the tables of an index, and adds its displaced entries to `all_displaced`.
 fn put_tables(
-    out: &mut Writer,
+    (out, all_displaced): (&mut Writer, &mut Vec<u8>),
     covered: &Covered<'_>,
     keyspace: KeyspaceNumber,
     index: &Index,
     throttle: &mut Throttle<'_>,
 ) -> Result<()> {
     for table in index.tables() {
-        let entries = covered.entries(index, table);
+        let (entries, displaced) = covered.entries(index, table);
+        displaced.iter().for_each(|it| displaced::encode(all_displaced, keyspace, it));
         out.put_table(keyspace, table, &entries)?;
         throttle.spend(size_of_val(&entries[..]) as u64);
         if throttle.is_due() {

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{
-    HAS_DEADLINES, IS_REFERENCED, KEYSPACE_LENGTH, SEGMENT_LENGTH, SegmentRecord, TRAILER_LENGTH,
-    table_checksum,
+    DISPLACED, HAS_DEADLINES, IS_REFERENCED, KEYSPACE_LENGTH, SEGMENT_LENGTH, SegmentRecord,
+    TRAILER_LENGTH, table_checksum,
 };
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
@@ -61,6 +61,18 @@ impl Writer {
         let checksum = table_checksum(keyspace, table, &block);
         block.extend_from_slice(&checksum.to_le_bytes());
         self.put(&block)
+    }
+
+    pub(super) fn put_displaced(&mut self, entries: &[u8]) -> Result<()> {
+        self.put_keyspace(DISPLACED, 0, entries.len() as u64)?;
+        entries.chunks(CHUNK).try_for_each(|chunk| self.put(chunk))?;
+        self.put(&crc32c::crc32c(entries).to_le_bytes())
+    }
+
+    /// Overwrites the start of the file.
+    pub(super) fn replace_header(&mut self, header: &[u8]) -> Result<()> {
+        self.flush()?;
+        self.file.write_at(0, header).map_err(|e| Error::io("write", &self.path, e))
     }
 
     pub(super) fn put_segments(&mut self, header: &[u8], segments: &[SegmentRecord]) -> Result<()> {

@@ -132,7 +132,7 @@ impl Survey {
         let (trigger, least_share) = match effort {
             Effort::Busy => (u64::from(compactor.options.compaction_trigger), 50),
             Effort::Idle => (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50),
-            Effort::Full | Effort::Gather => (0, 1),
+            Effort::Full | Effort::Gather | Effort::Shrink => (0, 1),
             Effort::ForWrites => (0, 10),
             Effort::ForRemoves => (0, 0),
         };
@@ -153,7 +153,7 @@ impl Survey {
         let length = self.records_length();
         let allowed = match effort {
             Effort::ForWrites | Effort::ForRemoves => length / SHORT_TOMBSTONES,
-            Effort::Full | Effort::Gather => length / FULL_TOMBSTONES,
+            Effort::Full | Effort::Gather | Effort::Shrink => length / FULL_TOMBSTONES,
             Effort::Busy | Effort::Idle => {
                 length * TOMBSTONE_TRIGGER / 100 + compactor.options.segment_size / 4
             }

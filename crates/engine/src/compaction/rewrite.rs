@@ -9,7 +9,7 @@ use super::compressor::OpenOutput;
 use super::deferred::Deferred;
 use super::fate::{Fate, Origins, can_discard};
 use super::survivors::{Decision, STEP_BYTES, Survivors};
-use super::{Compacted, Compactor, Effort, shrink};
+use super::{Compacted, Compactor, Effort};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::keyspaces::blind::Rewriting;
@@ -89,12 +89,11 @@ impl Survivors {
         effort: Effort,
     ) -> Result<Option<u64>> {
         let floor = Survey::of(&compactor.segments).tombstone_floor(victim);
-        let mut throttle = compactor.throttle(effort);
-        let mut suited = None;
-        if let Output::Compressed(dictionary) = output {
-            suited = Some(Arc::clone(dictionary));
-            throttle = throttle.yielding(shrink::yielding(effort));
-        }
+        let throttle = compactor.throttle(effort);
+        let suited = match output {
+            Output::Compressed(dictionary) => Some(Arc::clone(dictionary)),
+            _ => None,
+        };
         let open = self.output.as_ref().map(|open| &*open.segment);
         let open = self.compressor.prepare(compactor, (victim, suited), open)?;
         if matches!(output, Output::Younger) || open == OpenOutput::End {

@@ -14,16 +14,6 @@ use crate::error::{Error, Result};
 use crate::log::Segment;
 use crate::options::Compression;
 
-/// How much such a rewrite yields to other threads, from 0 to 1. A store that is only read counts as
-/// idle, but its readers need the CPU, too.
-pub(super) fn yielding(effort: Effort) -> f64 {
-    match effort {
-        Effort::Busy => 0.5,
-        Effort::Idle => 0.25,
-        _ => 0.0,
-    }
-}
-
 impl Compactor {
     /// Whether compaction writes all values plain, even those that were compressed.
     pub(super) fn never_compresses(&self) -> bool {
@@ -44,12 +34,12 @@ impl Compactor {
     ///
     /// # Errors
     /// As [`run_background`](Compactor::run_background).
-    pub fn shrink_one(&self, effort: Effort) -> Result<Compacted> {
+    pub fn shrink_one(&self) -> Result<Compacted> {
         let mut done = Compacted::default();
         if self.compresses() {
             let mut survivors = self.maintenance.lock();
             if let Some(segment) = self.segments.all().into_iter().find(|it| self.may_shrink(it)) {
-                self.shrink(&mut survivors, segment, effort, &mut done)?;
+                self.shrink(&mut survivors, segment, Effort::Shrink, &mut done)?;
             }
         }
         Ok(done)

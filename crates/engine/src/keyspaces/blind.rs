@@ -13,7 +13,7 @@
 //! | reads and writes of a key; scans; iteration | search them too |
 //! | counts; iteration of a snapshot; clearing during a snapshot | verify all first, while no more are displaced |
 //! | compaction | verifies those of its segment first, while no more of it are displaced |
-//! | checkpoints | verify all that are older than the checkpoint |
+//! | checkpoints | contain them |
 //! | removal of expired keys; eviction; random keys | find them once they are restored |
 //!
 //! # Invariants
@@ -52,6 +52,12 @@ impl Backlog {
     /// Maximum memory in bytes. Writes in flight may exceed it.
     pub fn limit(segments: &Segments) -> u64 {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(LEAST_MEMORY)
+    }
+
+    /// An upper bound of the memory in bytes, while the budget stays the same.
+    pub fn max_bytes(&self, segments: &Segments) -> u64 {
+        let more = if segments.memory.is_exceeded() { Backlog::limit(segments) } else { 0 };
+        self.bytes.load(Ordering::Relaxed) + more
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,8 +112,7 @@ pub fn omit_stale(
 fn stale_length(segments: &Segments, displaced: &Displaced, guard: &Guard) -> Result<Option<u64>> {
     let location = displaced.entry.location();
     let segment = segments.get(location, guard).expect("a displaced entry keeps its segment");
-    let found = Waiting::regardless(|| segment.match_key(guard, location.offset(), &displaced.by));
-    Ok(found?.map(|found| found.length))
+    Ok(segment.match_key(guard, location.offset(), &displaced.by)?.map(|found| found.length))
 }
 
 /// Verifies the entries of all keyspaces that were displaced before this call. Returns their number.
@@ -121,7 +126,7 @@ pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<usize> {
 /// Verifies all entries if they need much memory.
 pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     if keyspaces.backlog.is_large(segments) {
-        // A checkpoint or a scrub reports unreadable records.
+        // A scrub reports unreadable records.
         let _ = verify_all(segments, keyspaces);
     }
 }
@@ -208,7 +213,7 @@ fn verify_entry(
     let guard = pin();
     // Another thread may have verified it. Then its segment may be gone.
     let Some(displaced) = index.displaced(table, entry) else { return Ok(()) };
-    match stale_length(segments, &displaced, &guard) {
+    match Waiting::regardless(|| stale_length(segments, &displaced, &guard)) {
         Ok(Some(length)) => {
             if index.forget_displaced(table, &displaced)
                 && let Some(segment) = segments.get(entry.location(), &guard)

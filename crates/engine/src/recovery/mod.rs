@@ -29,6 +29,7 @@ pub mod torn_tail;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::checkpoint::{Checkpoint, SegmentRecord};
 use crate::clock::ClockRecord;
@@ -342,7 +343,8 @@ impl Recovery<'_> {
         let known: HashMap<_, _> = self.segments.all().iter().map(place).collect();
         let path = names.checkpoint();
         let place = |id| known.get(&id).copied();
-        let restored = checkpoint.restore(&self.keyspaces, place, &path).and_then(|abandoned| {
+        let indexes = (&self.keyspaces, self.segments.hash_seed);
+        let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
             for record in &checkpoint.segments {
                 let Some(segment) = self.segments.by_id(record.id) else { continue };
                 // The index already refers to these records, whatever is replayed first.
@@ -358,6 +360,7 @@ impl Recovery<'_> {
                 return;
             }
         }
+        self.displaced_bytes = self.keyspaces.backlog.bytes.load(Ordering::Relaxed);
         self.report.keys_from_checkpoint = self.keyspaces.len();
         let checkpointed = Sequence(checkpoint.next_sequence.0.saturating_sub(1));
         self.checkpointed = Some(checkpointed);
@@ -412,7 +415,13 @@ impl Recovery<'_> {
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<Recovered> {
         let rest = self.replicated.take_rest();
         self.replay_entries(&rest)?;
-        self.verify_displaced()?;
+        // Verification may read the whole log, so the maintenance thread does it after the opening.
+        let verifies_later = self.segments.memory.is_exceeded()
+            && self.options.maintenance == crate::Maintenance::Background
+            && repairs_files(self.options, self.on_corruption);
+        if !verifies_later {
+            self.verify_displaced()?;
+        }
         self.remove_tombstones()?;
         self.segments.set_next_sequence(self.newest.next());
         let (replicas, missing) = std::mem::take(&mut self.replicated).finish();

@@ -38,6 +38,8 @@ const MEMORY_CHECK_ROUNDS: u32 = 8;
 const TOLERATED_IDLE: u64 = 20;
 /// The same during writes, which use free memory again.
 const TOLERATED_BUSY: u64 = 50;
+/// Displaced entries are verified each time the log has grown by 1/n of its size.
+const UNVERIFIED_PART: u64 = 8;
 /// How often the commit thread runs without being woken.
 const COMMIT_TICK: Duration = Duration::from_millis(50);
 
@@ -129,7 +131,7 @@ fn maintenance_loop(core: &Core) {
         let _ = core.contents.segments.restore_reserve(0);
     }
     while !core.signals.is_stopping() {
-        if !std::mem::take(&mut work.is_gathering) {
+        if !std::mem::take(&mut work.has_more) {
             core.signals.wait_for_maintenance(TICK);
         }
         if core.contents.segments.fence.check().is_ok() {
@@ -148,14 +150,14 @@ fn maintenance_loop(core: &Core) {
 #[derive(Default)]
 struct Work {
     appended: u64,
-    /// The value of `appended` when an idle store last verified its displaced entries.
-    verified_at: u64,
+    /// The value of `appended` when the displaced entries were last verified.
+    verified_at: Option<u64>,
     rounds: u32,
     idle_rounds: u32,
     sweep: expiry::Sweep,
     gathering: Gathering,
-    /// Whether gathering has more steps, so that the next round begins at once.
-    is_gathering: bool,
+    /// Whether gathering or compression has more steps, so that the next round begins at once.
+    has_more: bool,
     /// Size of all indexes at the last check, in bytes.
     index_bytes: u64,
     /// Size of all indexes when free memory was last returned, in bytes.
@@ -214,12 +216,7 @@ impl Work {
         let tolerated = if quiet { TOLERATED_IDLE } else { TOLERATED_BUSY };
         core.contents.segments.clock.update_deviation();
         expiry::record_clock(&core.contents.segments);
-        let Contents { segments, keyspaces, .. } = &*core.contents;
-        if effort == Effort::Idle && std::mem::replace(&mut self.verified_at, appended) != appended
-        {
-            // Keeps counts quick, and the stale bytes exact.
-            let _ = blind::verify_all(segments, keyspaces);
-        }
+        self.verify_displaced(core, effort);
         self.sweep.step(&core.expirer);
         if core.compactor.lacks_space() {
             // Done first, because a checkpoint needs space too.
@@ -229,25 +226,45 @@ impl Work {
         loop {
             core.contents.keyspaces.free_unused(tolerated);
             let step = self.gathering.run_background(&core.compactor, effort);
-            self.is_gathering = step.is_ok_and(|step| step.is_continue());
+            self.has_more = step.is_ok_and(|step| step.is_continue());
             // Checked between segments, because the log grows fastest while compaction is busy.
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
             }
-            blind::verify_if_due(segments, keyspaces);
+            self.verify_displaced(core, Effort::Busy);
             sections::extend_all(&core.contents.segments);
             let compacted = core.compactor.run_background(effort);
-            let has_more = match self.is_gathering {
+            let continues = match self.has_more {
                 // Gathering may take hours, and the other work of a round must not wait for it.
                 true => core.options.disk.monotonic() < end,
                 false => compacted.is_ok_and(|done| done.segments > 0),
             };
-            if !has_more || core.signals.is_stopping() {
+            if !continues || core.signals.is_stopping() {
                 break;
             }
         }
         // One segment in each round, so that other work never waits for a whole pass.
-        let _ = core.compactor.shrink_one(effort);
+        self.has_more |= core.compactor.shrink_one().is_ok_and(|done| done.segments > 0);
+    }
+
+    /// Verifies the displaced entries if they need much memory, or may hide many stale bytes from
+    /// compaction. An idle store verifies any number, which keeps counts quick.
+    fn verify_displaced(&mut self, core: &Core, effort: Effort) {
+        let Contents { segments, keyspaces, .. } = &*core.contents;
+        let appended = core.log_end.lock().appended;
+        let is_due = || {
+            let log: u64 = segments.all().iter().map(|segment| segment.records_length()).sum();
+            appended - self.verified_at.unwrap_or(0) > log / UNVERIFIED_PART
+                || keyspaces.backlog.is_large(segments)
+                || effort == Effort::Idle && self.verified_at != Some(appended)
+        };
+        if keyspaces.backlog.is_empty() {
+            self.verified_at = Some(appended);
+        } else if is_due() {
+            self.verified_at = Some(appended);
+            // A scrub reports unreadable records.
+            let _ = blind::verify_all(segments, keyspaces);
+        }
     }
 
     /// Returns the memory of replaced tables and removed chunks to the operating system, if the

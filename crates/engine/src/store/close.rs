@@ -4,7 +4,7 @@ use std::sync::TryLockError;
 
 use super::Open;
 use super::core::Core;
-use crate::error::{Error, Result, unless_full, unless_unreadable};
+use crate::error::{Error, Result, unless_full};
 use crate::expiry;
 use crate::options::{Durability, Maintenance};
 
@@ -75,7 +75,7 @@ impl Core {
 
     fn prepare_next_opening(&self) -> Result<()> {
         if self.options.maintenance != Maintenance::Manual && self.checkpointer.is_worthwhile() {
-            unless_unreadable(unless_full(self.checkpointer.write()))?;
+            unless_full(self.checkpointer.write())?;
         }
         let clock = &self.contents.segments.clock;
         let has_moved =

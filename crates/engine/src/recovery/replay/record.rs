@@ -45,10 +45,16 @@ impl Recovery<'_> {
         }
         let location = segment.location(offset);
         let hash = KeyHash::of(self.segments.hash_seed, record.key);
-        if !is_counted && self.displace(record, hash, location)? {
+        let is_blind = !is_counted && self.segments.memory.is_exceeded();
+        if is_blind && self.displace(record, hash, location)? {
             return Ok(());
         }
-        let old = match self.newest_of(record, hash, location) {
+        let old = self.newest_of(record, hash, location);
+        // The write may have been acknowledged without reading that record.
+        if old.is_err() && !is_counted && self.displace(record, hash, location)? {
+            return Ok(());
+        }
+        let old = match old {
             Ok(old) => old,
             Err(error) if error.is_corruption() => {
                 self.note_corruption(error)?;
@@ -104,11 +110,10 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Applies a set without reading the record that it replaces, if the log exceeds memory and
-    /// that record is known to be older. Returns whether it did.
+    /// Applies a set without reading the record that it replaces, if that record is known to be
+    /// older. Returns whether it did.
     fn displace(&mut self, record: &Record<'_>, hash: KeyHash, location: Location) -> Result<bool> {
-        if !self.segments.memory.is_exceeded()
-            || record.kind != Kind::Set
+        if record.kind != Kind::Set
             || self.on_corruption == OnCorruption::Skip
             || self.checkpointed.is_none_or(|newest| record.sequence <= newest)
         {

@@ -26,7 +26,9 @@ fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
     let [a, b, _] = twins();
     for (writer, expected) in [(&b, "new old"), (&a, "new")] {
         let (disk, store) = with_displaced(&a, writer);
+        let before = disk.cold_reads();
         store.checkpoint().unwrap();
+        assert_eq!((displaced(&store), disk.cold_reads()), (1, before));
         let reopened = after_kill(&disk);
         assert_eq!(reopened.recovery_report().records_replayed, 0);
         assert_eq!(values(reopened.iter()), expected);
@@ -36,13 +38,32 @@ fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
 }
 
 #[test]
-fn a_checkpoint_waits_for_more_displaced_entries() {
-    let [a, ..] = twins();
-    let (_disk, store) = with_displaced(&a, &a);
-    store.set(&a, [0; 20 << 10]).unwrap();
-    assert!(!store.core().checkpointer.is_due());
-    store.set(&a, [0; 50 << 10]).unwrap();
-    assert!(store.core().checkpointer.is_due());
+fn the_displaced_key_of_a_checkpoint_is_replaced_removed_and_cleared() {
+    let [a, b, _] = twins();
+    let changes: [&dyn Fn(&KvStore); 4] = [
+        &|store| store.set(&a, "newer").unwrap(),
+        &|store| _ = store.remove(&a).unwrap(),
+        &|store| store.clear().unwrap(),
+        &|store| assert_eq!(compact_one(store), 1),
+    ];
+    for (change, expected) in changes.into_iter().zip(["new newer", "new", "", "new old"]) {
+        let (disk, store) = with_displaced(&a, &b);
+        store.checkpoint().unwrap();
+        change(&store);
+        assert_eq!(values(after_kill(&disk).iter()), expected);
+    }
+}
+
+#[test]
+fn a_store_with_background_work_verifies_after_it_has_opened() {
+    let [a, b, _] = twins();
+    let (disk, store) = with_displaced(&a, &b);
+    store.checkpoint().unwrap();
+    let disk = disk.crashed_image(CrashPlan::KillProcess);
+    let options = options(&disk).colliding_hashes().maintenance(crate::Maintenance::Background);
+    let store = KvStore::open_with("/store", options).unwrap();
+    assert_eq!((displaced(&store), values(store.iter()).as_str()), (1, "new old"));
+    aryavarth_testkit::eventually("the entry is restored", || store.estimated_len() == 2);
 }
 
 #[test]
@@ -101,18 +122,17 @@ fn an_entry_stays_displaced_while_its_key_is_unreadable() {
         let disk = disk.crashed_image(CrashPlan::KillProcess);
         disk.flip_bit(&path, key as u64, 0);
 
-        let store = open(&disk);
-        assert_eq!(value(&store, writer).as_deref(), Some("new"));
-        assert_eq!(store.get(&a).is_err(), writer != &a);
-        assert_eq!(store.iter().filter(Result::is_err).count(), 1);
-        assert_eq!(store.snapshot().unwrap().iter(&store).filter(Result::is_err).count(), 1);
-        assert!(store.checkpoint().unwrap_err().is_corruption());
-        assert_eq!((compact_one(&store), displaced(&store)), (0, 1));
-        store.set(writer, [0; 20 << 10]).unwrap();
-        store.set(writer, "new").unwrap();
-        store.close().unwrap();
-        let options = options(&disk).maintenance(crate::Maintenance::OnClose);
-        KvStore::open_with("/store", options).unwrap().close().unwrap();
+        // The write is replayed first, and then comes from a checkpoint.
+        for budget in [u64::MAX, 0, u64::MAX] {
+            let store = KvStore::open_with("/store", options(&disk).memory_budget(budget)).unwrap();
+            assert_eq!(value(&store, writer).as_deref(), Some("new"));
+            assert_eq!(store.get(&a).is_err(), writer != &a);
+            assert_eq!(store.iter().filter(Result::is_err).count(), 1);
+            assert_eq!(store.snapshot().unwrap().iter(&store).filter(Result::is_err).count(), 1);
+            assert_eq!((compact_one(&store), displaced(&store)), (0, 1));
+            store.checkpoint().unwrap();
+            store.close().unwrap();
+        }
 
         disk.flip_bit(&path, key as u64, 0);
         assert_eq!(values(open(&disk).iter()), expected);
