@@ -1,27 +1,33 @@
 //! How much memory the records of a store may use, and how the two caches share it.
 //!
 //! ```text
-//!  length of the log, in budgets   0 ─────── 1 ───────────────── 2⅓ ─────────────▶
-//!  record cache                      none    │ half of the excess │ two thirds of the budget
+//!  length of the log, in budgets   0 ─────── 1 ───────────────── 1⅔ ─────────────▶
+//!  record cache                      none    │ log − budget       │ two thirds of the budget
 //!  a missing record is read                  through the page cache │ directly
 //! ```
 //!
 //! While the log fits, the page cache holds all of it, and nothing else is worth any work. While most
 //! of it fits, the page cache is still the better cache, as it has no overhead for each record.
+//!
+//! Evicted records leave holes between the others, which the allocator cannot return to the operating
+//! system. So the page cache absorbs small losses of budget, and a large loss empties the record cache.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::record_cache::RecordCache;
 use crate::disk::return_free_memory;
+use crate::reclaim;
 
-/// The cache is resized if its capacity would change by more than one part in so many.
-const TOLERANCE: u64 = 32;
+/// The cache grows if its capacity would rise by more than 1/n.
+const LEAST_GROWTH: u64 = 32;
+/// It shrinks if its capacity would fall by more than 1/n.
+const LEAST_LOSS: u64 = 5;
 /// The smallest capacity, as a part of the largest.
 const SMALLEST_PART: u64 = 16;
 /// A smaller cache might evict a record before its request has run again.
 const ENOUGH_FOR_DIRECT_READS: u64 = 4 << 20;
-/// Memory is returned to the operating system after the cache has freed so many bytes.
+/// A cache with fewer bytes is not emptied for the sake of its memory.
 const WORTH_RETURNING: u64 = 8 << 20;
 
 /// The memory for the page cache and the record cache together.
@@ -32,12 +38,20 @@ pub struct MemoryBudget {
     reads_directly: AtomicBool,
     /// Created when the budget is first exceeded.
     cache: OnceLock<RecordCache>,
-    /// The capacity of the cache in bytes. Locked while it changes.
-    capacity: Mutex<u64>,
-    /// Number of records that were read because they were not in memory.
+    /// Locked while the capacity changes.
+    size: Mutex<CacheSize>,
+    /// Number of reads of records that were not in memory. One read may have many adjacent records.
     pub disk_reads: AtomicU64,
     /// Bytes that a direct read takes before it knows the length of its record.
     pub usual_length: AtomicU64,
+}
+
+/// In bytes.
+#[derive(Debug, Default)]
+struct CacheSize {
+    capacity: u64,
+    /// The most that the entries have taken since the cache was emptied.
+    peak: u64,
 }
 
 impl MemoryBudget {
@@ -47,7 +61,7 @@ impl MemoryBudget {
             is_exceeded: AtomicBool::new(bytes == 0),
             reads_directly: AtomicBool::new(false),
             cache: OnceLock::new(),
-            capacity: Mutex::new(0),
+            size: Mutex::default(),
             disk_reads: AtomicU64::new(0),
             usual_length: AtomicU64::new(0),
         }
@@ -82,44 +96,63 @@ impl MemoryBudget {
 
     /// Compares the budget with the length of the log, and resizes the cache.
     pub fn compare(&self, log_bytes: u64) {
-        let mut capacity = self.capacity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut size = self.size.lock().unwrap_or_else(PoisonError::into_inner);
+        let CacheSize { capacity, peak } = &mut *size;
+        *peak = self.cache.get().map_or(0, RecordCache::bytes).max(*peak);
         let budget = self.bytes();
         let (largest, wanted) = (budget / 3 * 2, cache_capacity(budget, log_bytes));
         self.is_exceeded.store(log_bytes >= budget, Ordering::Relaxed);
         let is_direct = wanted == largest && wanted >= ENOUGH_FOR_DIRECT_READS;
         self.reads_directly.store(is_direct, Ordering::Relaxed);
-        if wanted.abs_diff(*capacity) <= *capacity / TOLERANCE {
+        let tolerated = *capacity - *capacity / LEAST_LOSS..=*capacity + *capacity / LEAST_GROWTH;
+        if tolerated.contains(&wanted) {
             return;
         }
         let cache = self.cache.get_or_init(|| RecordCache::new(largest));
-        let before = cache.bytes();
-        match wanted {
-            0 => cache.clear(),
-            _ => cache.resize(wanted),
-        }
         *capacity = wanted;
-        if before.saturating_sub(cache.bytes()) >= WORTH_RETURNING {
-            return_free_memory();
+        if wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
+            cache.replace(largest.max(1));
+            if std::mem::take(peak) > WORTH_RETURNING {
+                reclaim::wait_for_readers();
+                return_free_memory();
+            }
         }
+        cache.resize(wanted.max(1));
     }
 }
 
 fn cache_capacity(budget: u64, log_bytes: u64) -> u64 {
     let largest = budget / 3 * 2;
     let excess = log_bytes.checked_sub(budget);
-    excess.map_or(0, |excess| (excess / 2).clamp(largest / SMALLEST_PART, largest))
+    excess.map_or(0, |excess| excess.clamp(largest / SMALLEST_PART, largest))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::SegmentId;
+    use crate::log::record_cache::Place;
 
     const MB: u64 = 1 << 20;
 
     #[test]
     fn the_cache_grows_with_the_excess() {
-        let capacities = [0, 95, 96, 120, 224, 10_000].map(|log| cache_capacity(96 * MB, log * MB));
-        assert_eq!(capacities.map(|bytes| bytes / MB), [0, 0, 4, 12, 64, 64]);
+        let capacities = [0, 95, 96, 120, 160, 10_000].map(|log| cache_capacity(96 * MB, log * MB));
+        assert_eq!(capacities.map(|bytes| bytes / MB), [0, 0, 4, 24, 64, 64]);
+    }
+
+    #[test]
+    fn only_a_large_loss_of_budget_empties_the_cache() {
+        let budget = MemoryBudget::new(30 * MB);
+        budget.compare(1000 * MB);
+        let cache = budget.cache().unwrap();
+        (0..5000).for_each(|it| cache.insert(Place::new(SegmentId(it), 0), [0; 4000].into()));
+        let (full, after) = (cache.bytes(), |megabytes| {
+            budget.set(megabytes * MB);
+            budget.compare(1000 * MB);
+            cache.bytes()
+        });
+        assert_eq!([after(25), after(23)], [full, 0]);
     }
 
     #[test]

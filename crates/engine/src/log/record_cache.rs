@@ -16,6 +16,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use crate::ids::{ALIGNMENT, SegmentId};
 use crate::limits::MAX_SEGMENT_SIZE;
+use crate::reclaim::{Guard, Published, pin};
 
 /// Longer records fill their pages, so the page cache keeps them at no loss.
 pub const LONGEST: u64 = 16 << 10;
@@ -59,8 +60,22 @@ impl Weighter<Place, Entry> for Bytes {
     }
 }
 
+type Entries = Cache<Place, Entry, Bytes>;
+
+fn no_entries(capacity: u64) -> Entries {
+    let options = OptionsBuilder::new()
+        .weight_capacity(capacity)
+        .estimated_items_capacity((capacity / USUAL_WEIGHT).max(1) as usize)
+        .shards((capacity / SHARD_BYTES).clamp(1, MAX_SHARDS) as usize)
+        .hot_allocation(HOT_SHARE)
+        .build()
+        .expect("both capacities are set");
+    Cache::with_options(options, Bytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
+}
+
 pub struct RecordCache {
-    entries: Cache<Place, Entry, Bytes>,
+    /// Replaced as a whole, because its tables never shrink.
+    entries: Published<Entries>,
     insertions: AtomicU32,
     /// See [`SAME_REQUEST`]. Less in a small cache, where an entry would not last that long.
     same_request: u32,
@@ -75,64 +90,66 @@ impl fmt::Debug for RecordCache {
 impl RecordCache {
     /// A cache for `capacity` bytes. It takes them only as it fills.
     pub fn new(capacity: u64) -> RecordCache {
-        let entries = (capacity / USUAL_WEIGHT).max(1);
-        let options = OptionsBuilder::new()
-            .weight_capacity(capacity)
-            .estimated_items_capacity(entries as usize)
-            .shards((capacity / SHARD_BYTES).clamp(1, MAX_SHARDS) as usize)
-            .hot_allocation(HOT_SHARE)
-            .build()
-            .expect("both capacities are set");
-        let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
         RecordCache {
-            entries: Cache::with_options(options, Bytes, hasher, lifecycle),
+            entries: Published::new(no_entries(capacity)),
             insertions: AtomicU32::new(0),
-            same_request: (entries / 64).min(SAME_REQUEST.into()) as u32,
+            same_request: (capacity / USUAL_WEIGHT / 64).min(SAME_REQUEST.into()) as u32,
         }
+    }
+
+    #[inline]
+    fn entries<'g>(&'g self, guard: &'g Guard) -> &'g Entries {
+        self.entries.load(guard).expect("there are always entries")
     }
 
     /// The bytes of a record. Counts as a use.
     #[inline]
     pub fn get(&self, place: Place) -> Option<Arc<[u8]>> {
-        let Entry { record, inserted } = self.entries.peek(&place)?;
+        let guard = pin();
+        let Entry { record, inserted } = self.entries(&guard).peek(&place)?;
         if self.insertions.load(Ordering::Relaxed).wrapping_sub(inserted) > self.same_request {
-            self.entries.get(&place);
+            self.entries(&guard).get(&place);
         }
         Some(record)
     }
 
     pub fn contains(&self, place: Place) -> bool {
-        self.entries.contains_key(&place)
+        self.entries(&pin()).contains_key(&place)
     }
 
     /// Adds a record whose checksum matches.
     pub fn insert(&self, place: Place, record: Arc<[u8]>) {
         let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
-        self.entries.insert(place, Entry { record, inserted });
+        self.entries(&pin()).insert(place, Entry { record, inserted });
     }
 
     /// Returns whether there was such an entry.
     pub fn remove(&self, place: Place) -> bool {
-        self.entries.remove(&place).is_some()
+        self.entries(&pin()).remove(&place).is_some()
     }
 
     /// Evicts entries until the others fit.
     pub fn resize(&self, capacity: u64) {
-        self.entries.set_capacity(capacity);
+        self.entries(&pin()).set_capacity(capacity);
     }
 
-    pub fn clear(&self) {
-        self.entries.clear();
+    /// Frees all entries, and their tables once their readers have left.
+    pub fn replace(&self, capacity: u64) {
+        let guard = pin();
+        let old = self.entries(&guard);
+        self.entries.replace(Some(no_entries(capacity)), &guard);
+        // Otherwise a worker might free them.
+        old.clear();
     }
 
     /// The memory of all entries in bytes.
     pub fn bytes(&self) -> u64 {
-        self.entries.weight()
+        self.entries(&pin()).weight()
     }
 
     /// Number of entries.
     pub fn records(&self) -> u64 {
-        self.entries.len() as u64
+        self.entries(&pin()).len() as u64
     }
 }
 
