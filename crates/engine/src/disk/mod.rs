@@ -34,8 +34,8 @@ pub use atomic_file::{read_file, replace_file};
 pub use memory::MemoryDisk;
 #[doc(hidden)]
 pub use os::CpuThrottle;
-pub use os::OsDisk;
 pub(crate) use os::return_free_memory;
+pub use os::{DirectFile, OsDisk};
 
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,17 @@ pub enum Access {
     },
 }
 
+/// A range for [`Disk::read_directly`].
+#[derive(Clone, Copy, Debug)]
+pub struct DirectRead<'a> {
+    /// A file of the same disk.
+    pub file: &'a dyn DiskFile,
+    /// The start of the range in bytes.
+    pub offset: u64,
+    /// Its length in bytes.
+    pub length: usize,
+}
+
 /// Files and clocks of a system.
 pub trait Disk: Send + Sync + Debug {
     /// Opens a file. Refuses symbolic links, which could lead to another user's file. Only the
@@ -62,6 +73,12 @@ pub trait Disk: Send + Sync + Debug {
     /// # Errors
     /// `NotFound`; `AlreadyExists` for [`Access::CreateNew`]; other errors of the operating system.
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>>;
+    /// Reads ranges of files from the device, all at the same time, and does not keep them in the
+    /// page cache. Returns the bytes of each, or `None` if the system cannot do that, and after an
+    /// error.
+    fn read_directly(&self, reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
+        vec![None; reads.len()]
+    }
     /// Renames `from` to `to`, and replaces a file of that name. A directory can replace only an
     /// empty one.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -162,9 +179,9 @@ pub trait DiskFile: Send + Sync + Debug {
     fn read(&self, offset: u64, length: usize) -> io::Result<Cow<'_, [u8]>>;
     /// Reads the same bytes by a system call, without a mapping.
     fn read_copy(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
-    /// Reads the same bytes from the device, and does not keep them in the page cache. `None` if the
-    /// system cannot do that, and after an error.
-    fn read_directly(&self, _offset: u64, _length: usize) -> Option<Vec<u8>> {
+    /// Opens the file for [`Disk::read_directly`]. `None` if it is no file of the operating system,
+    /// or if its file system has no direct reads.
+    fn direct(&self) -> Option<DirectFile> {
         None
     }
 

@@ -30,7 +30,7 @@ use std::process;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::{Access, Disk, DiskFile, DiskLock, LockError};
+use super::{Access, DirectRead, Disk, DiskFile, DiskLock, LockError};
 use crate::ids::UnixMillis;
 
 mod cpu_throttle;
@@ -40,6 +40,7 @@ mod file;
 mod heap;
 
 pub use cpu_throttle::CpuThrottle;
+pub use direct::DirectFile;
 use directories::Directories;
 use file::{OsFile, Via};
 pub use heap::return_free_memory;
@@ -82,6 +83,10 @@ impl Disk for OsDisk {
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(OsFile::open(path, access, self.via)?))
+    }
+
+    fn read_directly(&self, reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
+        direct::read(reads)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

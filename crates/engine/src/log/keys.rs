@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Segment, Segments};
+use super::{Segment, Segments, read_ahead};
 use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::ordered::Records;
@@ -28,6 +28,12 @@ impl Records for LogKeys<'_> {
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T> {
         let segment = self.segment(location);
         segment.record(self.guard, location.offset(), |_, record| read(record.key))
+    }
+
+    fn announce(&self, locations: impl Iterator<Item = Location>) {
+        if self.segments.memory.is_exceeded() {
+            read_ahead::announce(self.segments, locations.collect());
+        }
     }
 
     fn compare(&self, location: Location, key: &[u8]) -> Result<Ordering> {

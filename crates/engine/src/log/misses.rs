@@ -11,10 +11,13 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only servers refuse to wait"))]
 
 use std::cell::{Cell, RefCell};
+use std::sync::atomic::Ordering;
 
+use super::segment::{Admission, PAGE};
+use crate::disk::DirectRead;
 use crate::ids::{Location, SegmentId};
 use crate::log::{Segment, Segments, read_ahead};
-use crate::reclaim::pin;
+use crate::reclaim::{Guard, pin};
 
 /// Maximum number of misses that a thread notes. The next attempt notes the others.
 const MAX_NOTED: usize = 4096;
@@ -85,6 +88,41 @@ struct Miss {
     need: Need,
 }
 
+impl Miss {
+    fn new(segment: &Segment, offset: u64, need: Need) -> Miss {
+        Miss { segment: segment.id, location: segment.location(offset), need }
+    }
+
+    /// `None` if compaction has removed the segment.
+    fn segment<'g>(&self, segments: &'g Segments, guard: &'g Guard) -> Option<&'g Segment> {
+        segments.get(self.location, guard).map(|it| &**it).filter(|it| it.id == self.segment)
+    }
+
+    fn is_next_to(&self, next: &Miss) -> bool {
+        Segment::are_adjacent(&self.location, &next.location)
+    }
+
+    /// `next` is in the same segment.
+    fn shares_page_of_range(&self, next: &Miss) -> bool {
+        self.need == Need::Range && self.location.offset() / PAGE == next.location.offset() / PAGE
+    }
+
+    /// Reads the record through the page cache.
+    fn wait(&self, segments: &Segments) {
+        let (guard, offset) = (pin(), self.location.offset());
+        let Some(segment) = self.segment(segments, &guard) else { return };
+        match self.need {
+            Need::Record => segment.load(&guard, offset),
+            Need::Range => segment.page_in(&guard, offset),
+            Need::Neighbours => {
+                let start = offset.saturating_sub(NEIGHBOURHOOD);
+                segment.file().will_need(start, 2 * NEIGHBOURHOOD as usize);
+                segment.page_in(&guard, offset);
+            }
+        }
+    }
+}
+
 /// Records that were not in memory. [`KvStore::fetch`](crate::KvStore::fetch) reads them.
 #[derive(Debug)]
 pub struct Misses(Vec<Miss>);
@@ -101,7 +139,7 @@ impl Misses {
     }
 
     pub(crate) fn note(segment: &Segment, offset: u64, need: Need) {
-        let miss = Miss { segment: segment.id, location: segment.location(offset), need };
+        let miss = Miss::new(segment, offset, need);
         NOTED.with_borrow_mut(|noted| {
             if noted.len() < MAX_NOTED {
                 noted.push(miss);
@@ -109,27 +147,82 @@ impl Misses {
         });
     }
 
+    /// A single record that the record cache should have.
+    pub(crate) fn of_record(segment: &Segment, offset: u64) -> Misses {
+        Misses(vec![Miss::new(segment, offset, Need::Record)])
+    }
+
+    /// Whether this is one record, so that its fetch is too short to delay others.
+    pub fn is_single_record(&self) -> bool {
+        matches!(self.0[..], [Miss { need: Need::Record, .. }])
+    }
+
+    /// Whether nothing is left to fetch.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Reads the records, all at the same time. Errors are left to the reads that follow.
     pub(crate) fn fetch(mut self, segments: &Segments) {
         self.0.sort_unstable_by_key(|miss| miss.location);
         self.0.dedup_by_key(|miss| miss.location);
+        let mut apart = Misses(Vec::new());
+        if segments.memory.reads_directly() {
+            let all = std::mem::take(&mut self.0);
+            for run in all.chunk_by(Miss::is_next_to) {
+                let is_apart = matches!(run, [Miss { need: Need::Record, .. }]);
+                if is_apart { &mut apart } else { &mut self }.0.extend(run);
+            }
+        }
+        Misses::fetch_directly([&mut apart], segments);
+        self.0.append(&mut apart.0);
         if self.0.len() > 1 {
             read_ahead::announce(segments, self.0.iter().map(|miss| miss.location).collect());
         }
-        for Miss { segment: id, location, need } in &self.0 {
-            let (guard, offset) = (pin(), location.offset());
-            let segment = segments.get(*location, &guard).filter(|segment| segment.id == *id);
-            let Some(segment) = segment else { continue };
-            match need {
-                Need::Record if self.0.len() == 1 => segment.load_alone(&guard, offset),
-                Need::Record => segment.load(&guard, offset),
-                Need::Range => segment.page_in(&guard, offset),
-                Need::Neighbours => {
-                    let start = offset.saturating_sub(NEIGHBOURHOOD);
-                    segment.file().will_need(start, 2 * NEIGHBOURHOOD as usize);
-                    segment.page_in(&guard, offset);
+        for run in self.0.chunk_by(Miss::is_next_to) {
+            segments.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
+            // Reading the last record of a page brings in the others.
+            for misses in run.chunk_by(Miss::shares_page_of_range) {
+                misses[misses.len() - 1].wait(segments);
+            }
+        }
+    }
+
+    /// Reads records into the record cache, past the page cache and all at the same time. That takes
+    /// less than half of the CPU time of a read through the page cache. Misses remain for long records
+    /// and failed reads.
+    pub(crate) fn fetch_directly<'m>(
+        all: impl IntoIterator<Item = &'m mut Misses>,
+        segments: &Segments,
+    ) {
+        let (guard, mut all) = (pin(), all.into_iter().collect::<Vec<_>>());
+        let misses = all.iter_mut().flat_map(|misses| &mut misses.0);
+        let start = |miss: &'_ Miss| {
+            let segment = miss.segment(segments, &guard).filter(|_| miss.need == Need::Record)?;
+            Some((segment, segment.first_read(&guard, miss.location.offset())))
+        };
+        let mut wanted: Vec<_> = misses.filter_map(|miss| Some((start(miss)?, miss))).collect();
+        let mut kept = Vec::with_capacity(wanted.len());
+        // A record that is longer than usual needs a second read.
+        for _ in 0..2 {
+            let reads: Vec<_> = wanted.iter().map(|((_, read), _)| *read).collect();
+            let answers = std::mem::take(&mut wanted).into_iter();
+            for (((segment, read), miss), bytes) in answers.zip(segments.disk.read_directly(&reads))
+            {
+                match bytes.map(|bytes| segment.keep(read.offset, &bytes)) {
+                    Some(Admission::Cached) => kept.push(miss.location),
+                    Some(Admission::NeedsBytes(length)) => {
+                        wanted.push(((segment, DirectRead { length, ..read }), miss));
+                    }
+                    Some(Admission::Rejected) => miss.need = Need::Range,
+                    None => {}
                 }
             }
+        }
+        segments.memory.disk_reads.fetch_add(kept.len() as u64, Ordering::Relaxed);
+        kept.sort_unstable();
+        for misses in all {
+            misses.0.retain(|miss| kept.binary_search(&miss.location).is_err());
         }
     }
 }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+pub(super) use self::cached::{Admission, PAGE};
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
 pub use self::mapped::{GROUP, MappedRecords};
 pub use self::read::Found;

@@ -108,6 +108,7 @@ impl Entries {
         if prefix.len() <= self.prefix.len() {
             return Ok(());
         }
+        records.announce(self.words.iter().map(|entry| location_of(*entry)));
         let refined = self.words.iter().map(|entry| {
             let location = location_of(*entry);
             Ok(records.with_key(location, |key| tag(key, prefix.len()))? | location.bits())

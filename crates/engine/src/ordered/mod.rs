@@ -94,6 +94,9 @@ pub trait Records {
     /// If the record cannot be read.
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T, Self::Error>;
 
+    /// Announces that the keys of these records are read next.
+    fn announce(&self, _locations: impl Iterator<Item = Location>) {}
+
     /// Compares the key of the record at `location` with `key`.
     ///
     /// # Errors

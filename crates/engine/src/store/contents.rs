@@ -122,7 +122,7 @@ impl Contents {
         keyspace.index.find(&guard, self.hash(key), key, |location| {
             let segment = self.segment(location, &guard);
             if self.segments.memory.is_exceeded() {
-                load_if_cold(keyspace, segment, location.offset(), &guard);
+                load_if_cold(&self.segments, keyspace, location, &guard);
             }
             segment.record(&guard, location.offset(), |_, record| {
                 if record.key != key {
@@ -190,12 +190,16 @@ impl Contents {
         }
     }
 
-    /// Starts reading the records of `keyspace` at `places`, unless they are in memory.
+    /// Starts reading the records of `keyspace` at `places`, unless they are in memory. A thread
+    /// that must not wait skips this, as its misses are fetched later.
     pub fn announce(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
         let is_resident = |location: &Location| {
             self.segment(*location, guard).file().is_resident(location.offset(), 1)
         };
-        if places.len() > 1 && keyspace.cold_records.expects(places, is_resident) {
+        if places.len() > 1
+            && !Waiting::is_refused()
+            && keyspace.cold_records.expects(places, is_resident)
+        {
             read_ahead::announce(&self.segments, places.to_vec());
         }
     }
@@ -281,10 +285,13 @@ impl Contents {
 /// Fills the record cache for a thread that may wait. The records of an ordered keyspace share their
 /// pages with their neighbours, so the page cache serves them better.
 #[cold]
-fn load_if_cold(keyspace: &KeyspaceState, segment: &Segment, offset: u64, guard: &Guard) {
-    let is_hashed = matches!(keyspace.index, KeyIndex::Hashed(_));
-    if is_hashed && !Waiting::is_refused() && !segment.is_resident(guard, offset) {
-        segment.load_alone(guard, offset);
+fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, guard: &Guard) {
+    if matches!(keyspace.index, KeyIndex::Hashed(_))
+        && !Waiting::is_refused()
+        && let Some(segment) = segments.get(place, guard)
+        && !segment.is_resident(guard, place.offset())
+    {
+        Misses::of_record(segment, place.offset()).fetch(segments);
     }
 }
 

@@ -118,6 +118,17 @@ impl KvStore {
         misses.fetch(&self.contents().segments);
     }
 
+    /// Whether [`fetch_directly`](KvStore::fetch_directly) is the best way to read single records.
+    pub fn reads_directly(&self) -> bool {
+        self.contents().segments.memory.reads_directly()
+    }
+
+    /// Reads the short records of several requests at the same time, and removes their misses.
+    /// [`fetch`](KvStore::fetch) must read the rest.
+    pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut Misses>) {
+        Misses::fetch_directly(misses, &self.contents().segments);
+    }
+
     /// Pauses the removal of expired keys in the background, or resumes it. Readers do not find
     /// them either way.
     pub fn set_removal(&self, removal: Removal) {

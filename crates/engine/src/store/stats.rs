@@ -46,8 +46,8 @@ pub struct Stats {
     pub cache_bytes: u64,
     /// Number of records in the record cache.
     pub cached_records: u64,
-    /// Number of records that were fetched from the disk since the store was opened. Scans, and reads
-    /// that wait for the page cache, are not counted.
+    /// Number of disk reads that fetched records since the store was opened. Adjacent records count as
+    /// one. Reads that wait for the page cache are not counted.
     pub disk_reads: u64,
 }
 

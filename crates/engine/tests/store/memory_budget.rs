@@ -174,3 +174,26 @@ fn a_miss_in_a_segment_that_is_gone_is_ignored() {
     store.fetch(misses);
     assert_eq!((store.get(key(0)).unwrap(), store.stats().cached_records), (Some("new".into()), 0));
 }
+
+#[test]
+fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
+    let (disk, store) = cold_store(BUDGET);
+    let lengths = [3000, 20_000, 12 << 20];
+    lengths.iter().for_each(|length| store.set(length.to_string(), vec![1; *length]).unwrap());
+    store.set_memory_budget(6 << 20);
+    assert!(store.reads_directly());
+    disk.evict_pages();
+    let keys = [key(0), key(0), key(999), "3000".into(), "20000".into()];
+    let mut all = keys.each_ref().map(|key| {
+        assert!(Waiting::Refused.during(|| store.get(key)).is_err());
+        Misses::take()
+    });
+    assert!(all.iter().all(Misses::is_single_record));
+    store.fetch_directly(&mut all);
+    assert_eq!(all.each_ref().map(Misses::is_empty), [true, true, true, true, false]);
+    disk.evict_pages();
+    all.into_iter().for_each(|misses| store.fetch(misses));
+    let length =
+        |key| without_waiting((&disk, &store), || store.get(&key).map(|it| it.unwrap().len()));
+    assert_eq!(keys.map(length), [480, 480, 480, 3000, 20_000].map(|length| (length, 0)));
+}

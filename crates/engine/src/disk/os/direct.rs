@@ -3,11 +3,16 @@
 //! Such a read needs a descriptor of its own. Opening one doubles its CPU time, so a limited number of
 //! them stay open.
 
+#[cfg(target_os = "linux")]
+mod aio;
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::disk::DirectRead;
 
 /// Maximum number of descriptors that the process keeps for direct reads.
 const MAX_KEPT: usize = 256;
@@ -22,48 +27,45 @@ const FLAG: Option<i32> = Some(libc::O_DIRECT);
 #[cfg(not(target_os = "linux"))]
 const FLAG: Option<i32> = None;
 
-/// Direct reads of one file.
-#[derive(Debug, Default)]
-pub(super) struct DirectReads {
-    kept: OnceLock<File>,
-    /// Number of [`BLOCK_SIZES`] that the file system has refused.
-    refused: AtomicUsize,
+/// A file that is open for [direct reads](crate::disk::Disk::read_directly).
+#[derive(Debug)]
+pub struct DirectFile {
+    file: Arc<File>,
+    block_size: usize,
 }
 
-impl DirectReads {
-    /// Reads `length` bytes at `offset`. `open` opens the file with further flags. `None` after any
-    /// error, also if the file system has no direct reads.
-    pub(super) fn read(
-        &self,
-        (offset, length): (u64, usize),
-        open: impl Fn(i32) -> io::Result<File>,
-    ) -> Option<Vec<u8>> {
-        loop {
-            let refused = self.refused.load(Ordering::Relaxed);
-            let (block, flag) = (*BLOCK_SIZES.get(refused)?, FLAG?);
-            let read = match self.kept.get() {
-                Some(file) => read_blocks(file, (offset, length), block),
-                None => open(flag).and_then(|file| {
-                    let bytes = read_blocks(&file, (offset, length), block)?;
-                    self.keep(file);
-                    Ok(bytes)
-                }),
-            };
-            if !read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput) {
-                return read.ok();
-            }
-            self.refused.fetch_max(refused + 1, Ordering::Relaxed);
-        }
-    }
+/// Opens one file for direct reads.
+#[derive(Debug, Default)]
+pub(super) struct DirectAccess {
+    kept: OnceLock<Arc<File>>,
+    /// `None` if the file system has no direct reads.
+    block_size: OnceLock<Option<usize>>,
+}
 
-    fn keep(&self, file: File) {
-        if KEPT.fetch_add(1, Ordering::Relaxed) >= MAX_KEPT || self.kept.set(file).is_err() {
+impl DirectAccess {
+    /// `open` opens the file with further flags. `None` after any error, also if the file system has
+    /// no direct reads.
+    pub(super) fn file(&self, open: impl Fn(i32) -> io::Result<File>) -> Option<DirectFile> {
+        if self.block_size.get() == Some(&None) {
+            return None;
+        }
+        let opened = self.kept.get().cloned().map_or_else(|| open(FLAG?).ok().map(Arc::new), Some);
+        let file = opened?;
+        let block_size = (*self.block_size.get_or_init(|| {
+            let works = |size: &usize| file.read_at(Blocks::new(0, 1, *size).buffer(), 0).is_ok();
+            BLOCK_SIZES.into_iter().find(works)
+        }))?;
+        if self.kept.get().is_none()
+            && (KEPT.fetch_add(1, Ordering::Relaxed) >= MAX_KEPT
+                || self.kept.set(Arc::clone(&file)).is_err())
+        {
             KEPT.fetch_sub(1, Ordering::Relaxed);
         }
+        Some(DirectFile { file, block_size })
     }
 }
 
-impl Drop for DirectReads {
+impl Drop for DirectAccess {
     fn drop(&mut self) {
         if self.kept.get().is_some() {
             KEPT.fetch_sub(1, Ordering::Relaxed);
@@ -71,18 +73,63 @@ impl Drop for DirectReads {
     }
 }
 
-/// Reads the whole blocks that contain a range, into a buffer that is aligned like them.
-fn read_blocks(file: &File, (offset, length): (u64, usize), block: usize) -> io::Result<Vec<u8>> {
-    let before = (offset % block as u64) as usize;
-    let span = (before + length).next_multiple_of(block);
-    let mut buffer = vec![0; span + block];
-    let start = buffer.as_ptr().align_offset(block);
-    // The file may end within the last block.
-    let read = file.read_at(&mut buffer[start..start + span], offset - before as u64)?;
-    if read < before + length {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+/// See [`Disk::read_directly`](crate::disk::Disk::read_directly).
+pub(super) fn read(reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
+    let request = |read: &DirectRead<'_>| {
+        let DirectFile { file, block_size } = read.file.direct()?;
+        Some((file, Blocks::new(read.offset, read.length, block_size)))
+    };
+    let mut requests: Vec<_> = reads.iter().map(request).collect();
+    match &mut requests.iter_mut().flatten().collect::<Vec<_>>()[..] {
+        [] => {}
+        [(file, blocks)] => {
+            let offset = blocks.offset;
+            blocks.filled = file.read_at(blocks.buffer(), offset).unwrap_or(0);
+        }
+        #[cfg(target_os = "linux")]
+        several => aio::read(several),
+        #[cfg(not(target_os = "linux"))]
+        _ => {}
     }
-    buffer.truncate(start + before + length);
-    buffer.drain(..start + before);
-    Ok(buffer)
+    requests.into_iter().map(|request| request?.1.into_range()).collect()
+}
+
+/// The whole blocks that contain a range of a file, in a buffer that is aligned like them.
+struct Blocks {
+    /// The position of the first block in the file.
+    offset: u64,
+    memory: Vec<u8>,
+    /// The position of the first block in `memory`.
+    start: usize,
+    /// Bytes of the blocks before the range.
+    before: usize,
+    /// Bytes of the range.
+    length: usize,
+    /// Bytes that were read. The file may end within the last block.
+    filled: usize,
+}
+
+impl Blocks {
+    fn new(offset: u64, length: usize, block_size: usize) -> Blocks {
+        let before = (offset % block_size as u64) as usize;
+        let span = (before + length).next_multiple_of(block_size);
+        let mut memory = vec![0; span + block_size];
+        let start = memory.as_ptr().align_offset(block_size);
+        memory.truncate(start + span);
+        Blocks { offset: offset - before as u64, memory, start, before, length, filled: 0 }
+    }
+
+    fn buffer(&mut self) -> &mut [u8] {
+        &mut self.memory[self.start..]
+    }
+
+    /// `None` unless the whole range was read.
+    fn into_range(self) -> Option<Vec<u8>> {
+        let Blocks { mut memory, start, before, length, filled, .. } = self;
+        (filled >= before + length).then(|| {
+            memory.truncate(start + before + length);
+            memory.drain(..start + before);
+            memory
+        })
+    }
 }

@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::direct::DirectReads;
+use super::direct::{DirectAccess, DirectFile};
 use super::{give_to_owner, name_link, own_file, own_file_with};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
@@ -57,7 +57,7 @@ pub(super) struct OsFile {
     path: PathBuf,
     handle: Handle,
     mapping: Option<Mapping>,
-    direct: DirectReads,
+    direct: DirectAccess,
     length: AtomicU64,
 }
 
@@ -145,7 +145,7 @@ impl OsFile {
         Ok(OsFile {
             path: path.to_owned(),
             handle: Handle::ReadOnly { identity: Identity::of(&metadata) },
-            direct: DirectReads::default(),
+            direct: DirectAccess::default(),
             mapping: map(via, length, |length| Mapping::read_only(file, length)),
             length: AtomicU64::new(length),
         })
@@ -159,7 +159,7 @@ impl OsFile {
         Ok(OsFile {
             path: path.to_owned(),
             mapping: map(via, capacity, |length| Mapping::writable(&file, length)),
-            direct: DirectReads::default(),
+            direct: DirectAccess::default(),
             handle: Handle::Writable {
                 file,
                 capacity,
@@ -211,9 +211,8 @@ impl DiskFile for OsFile {
         Ok(bytes)
     }
 
-    fn read_directly(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
-        self.range(offset, length)?;
-        self.direct.read((offset, length), |flags| match &self.handle {
+    fn direct(&self) -> Option<DirectFile> {
+        self.direct.file(|flags| match &self.handle {
             Handle::ReadOnly { identity } => self.reopen(*identity, flags),
             Handle::Writable { file, .. } => self.reopen(Identity::of(&file.metadata()?), flags),
         })

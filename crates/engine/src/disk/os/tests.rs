@@ -453,12 +453,18 @@ fn direct_reads_return_the_bytes_of_any_range() {
     // The folder for temporary files may be in memory, where there are no direct reads.
     let folder = Folder { directory: tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap() };
     let length = PAGE + 100;
-    let unsynced = folder.create("file", length).read_directly(0, 8);
-    assert_eq!(unsynced, Some(pattern(length)[..8].to_vec()));
-    let (file, bytes) = (open(&folder.path("file"), Access::ReadOnly).unwrap(), pattern(length));
-    for (offset, length) in [(0, 512), (8, 8), (4090, 20), (1000, 9000), (PAGE as usize - 8, 108)] {
-        let read = file.read_directly(offset as u64, length);
-        assert_eq!(read.as_deref(), Some(&bytes[offset..offset + length]));
+    let read = |file: &dyn DiskFile, ranges: &[(usize, usize)]| {
+        let read = |&(offset, length)| DirectRead { file, offset: offset as u64, length };
+        OsDisk::new().read_directly(&ranges.iter().map(read).collect::<Vec<_>>())
+    };
+    let bytes = pattern(length);
+    assert_eq!(read(&*folder.create("file", length), &[(0, 8)]), [Some(bytes[..8].to_vec())]);
+    let (file, page) = (open(&folder.path("file"), Access::ReadOnly).unwrap(), PAGE as usize);
+    // The last range ends after the file.
+    let ranges = [(0, 512), (8, 8), (4090, 20), (1000, 9000), (page - 8, 108), (page, 101)];
+    // One read, several, and more than the kernel gets at a time.
+    for ranges in ranges.chunks(1).chain([&ranges[..], &ranges.repeat(20)]) {
+        let expected = ranges.iter().map(|(at, length)| bytes.get(*at..at + length).map(Vec::from));
+        assert_eq!(read(&*file, ranges), expected.collect::<Vec<_>>());
     }
-    assert_eq!(file.read_directly(PAGE, 101), None);
 }

@@ -284,6 +284,10 @@ impl Disk for SimDisk {
         Ok(Arc::new(SimFile::new(self.clone(), &path, access, opened)))
     }
 
+    fn read_directly(&self, reads: &[super::DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
+        reads.iter().map(|read| read.file.read_copy(read.offset, read.length).ok()).collect()
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (normal(from), normal(to));
         self.call(CallKind::Rename, &from, |state| state.rename(&from, &to))

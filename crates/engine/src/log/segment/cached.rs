@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Segment;
-use crate::disk::DiskFile;
+use crate::disk::{DirectRead, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::log::misses::{Misses, Need, Waiting};
@@ -20,7 +20,7 @@ use crate::reclaim::Guard;
 use crate::record::{self, Header};
 
 /// The smallest page size of all supported systems.
-const PAGE: u64 = 4 << 10;
+pub const PAGE: u64 = 4 << 10;
 /// Bytes whose residence one call checks.
 const CHECKED_AT_ONCE: u64 = 16 * PAGE;
 /// A direct read takes at least so many bytes.
@@ -32,6 +32,16 @@ const DECAY: u64 = 64;
 pub struct Cached {
     pub header: Header,
     pub bytes: Arc<[u8]>,
+}
+
+/// Whether the record cache has taken a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Cached,
+    /// The read was too short. Contains the record's length.
+    NeedsBytes(usize),
+    /// The record is too long or corrupt, or there is no cache.
+    Rejected,
 }
 
 impl Segment {
@@ -108,7 +118,6 @@ impl Segment {
 
     /// Brings a record into the page cache.
     pub fn page_in(&self, guard: &Guard, offset: u64) {
-        self.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
         if !self.is_sealed() {
             // The mapping of an open segment would also read the hundred pages around a fault.
             self.open_file(guard).will_need(offset, PAGE as usize);
@@ -120,40 +129,40 @@ impl Segment {
     pub fn load(&self, guard: &Guard, offset: u64) {
         self.page_in(guard, offset);
         if self.memory.cache().is_some() {
-            let file = self.open_file(guard);
-            self.keep(offset, |length| file.read(offset, length).ok().map(Vec::from));
-        }
-    }
-
-    /// As [`load`](Segment::load), but past the page cache if that would not keep the page for long.
-    /// Such a read takes less than half of the CPU time.
-    pub fn load_alone(&self, guard: &Guard, offset: u64) {
-        let file = self.open_file(guard);
-        if self.memory.reads_directly() && self.keep(offset, |it| file.read_directly(offset, it)) {
-            self.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.load(guard, offset);
-        }
-    }
-
-    /// Adds a record to the record cache. `read` returns so many bytes from its start. Returns `false` if
-    /// the record is too long, corrupt or unreadable.
-    fn keep(&self, offset: u64, read: impl Fn(usize) -> Option<Vec<u8>>) -> bool {
-        let (readable, usual) = (self.end().saturating_sub(offset), &self.memory.usual_length);
-        let expected = usual.load(Ordering::Relaxed);
-        let intact = || {
-            let mut bytes = read(expected.max(SHORTEST_READ).min(readable) as usize)?;
-            let header = Header::decode(&bytes).ok()?;
-            let length = Some(header.record_length()).filter(|it| *it <= LONGEST.min(readable))?;
-            usual.store(length.max(expected - expected / DECAY), Ordering::Relaxed);
-            if length > bytes.len() as u64 {
-                bytes = read(length as usize)?;
+            let read = |length| self.open_file(guard).read(offset, length).map(Vec::from);
+            let keep = |length| read(length).map(|bytes| self.keep(offset, &bytes));
+            if let Ok(Admission::NeedsBytes(length)) = keep(self.first_read(guard, offset).length) {
+                let _ = keep(length);
             }
-            header.check(&bytes, self.salt, offset).ok()?;
-            Some(Arc::from(&bytes[..length as usize]))
+        }
+    }
+
+    /// A read that probably has the whole record at `offset`.
+    pub fn first_read<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
+        let usual = self.memory.usual_length.load(Ordering::Relaxed).max(SHORTEST_READ);
+        let length = usual.min(self.end().saturating_sub(offset)) as usize;
+        DirectRead { file: self.open_file(guard), offset, length }
+    }
+
+    /// Adds the record at `offset` to the record cache. `bytes` were read from there on.
+    pub fn keep(&self, offset: u64, bytes: &[u8]) -> Admission {
+        let (Some(cache), Ok(header)) = (self.memory.cache(), Header::decode(bytes)) else {
+            return Admission::Rejected;
         };
-        let kept = self.memory.cache().zip(intact());
-        kept.map(|(cache, record)| cache.insert(self.place(offset), record)).is_some()
+        let (length, usual) = (header.record_length(), &self.memory.usual_length);
+        if length > LONGEST.min(self.end().saturating_sub(offset)) {
+            return Admission::Rejected;
+        }
+        let expected = usual.load(Ordering::Relaxed);
+        usual.store(length.max(expected - expected / DECAY), Ordering::Relaxed);
+        match bytes.get(..length as usize) {
+            None => Admission::NeedsBytes(length as usize),
+            Some(record) if header.check(record, self.salt, offset).is_err() => Admission::Rejected,
+            Some(record) => {
+                cache.insert(self.place(offset), record.into());
+                Admission::Cached
+            }
+        }
     }
 
     /// Removes a stale record from the record cache.
