@@ -1,5 +1,6 @@
 //! Thread pools for long work, while the connection waits. Background work has its own thread.
 
+mod fetches;
 mod queue;
 
 use std::sync::atomic::Ordering;
@@ -17,6 +18,7 @@ use aryavarth_data::error::{CommandResult, LONG_REPLY};
 use aryavarth_resp::{Protocol, Reply};
 use parking_lot::Mutex;
 
+pub(crate) use self::fetches::Fetches;
 use self::queue::{JobQueue, Pool, PoolKind};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
@@ -34,7 +36,7 @@ const GLANCE: Duration = Duration::from_millis(1);
 /// Long work on another thread. If it fails, the error replaces its reply.
 pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
 
-/// Background work.
+/// Work for another thread.
 pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
 /// The client that gets the reply of a job.
@@ -47,16 +49,10 @@ pub(crate) struct Recipient {
     is_awaited: bool,
 }
 
-struct Task {
-    recipient: Recipient,
-    job: Job,
-    unfinished: Option<Unfinished>,
-}
-
-impl Task {
-    fn new(worker: usize, session: &Session, job: Job, unfinished: Option<Unfinished>) -> Task {
-        Task { recipient: Recipient::new(worker, session), job, unfinished }
-    }
+/// The work that runs a job, and sends its reply to the session's client.
+fn reply_work(worker: usize, session: &Session, job: Job, unfinished: Unfinished) -> Work {
+    let recipient = Recipient::new(worker, session);
+    Box::new(move |server| recipient.answer(server, job, Some(unfinished)))
 }
 
 /// Running jobs that write.
@@ -78,9 +74,9 @@ impl Writers {
 
 #[derive(Default)]
 pub struct Jobs {
-    tasks: JobQueue<Task>,
-    fetches: Pool<Task>,
-    scripts: Pool<Task>,
+    tasks: JobQueue<Work>,
+    fetches: Pool<Work>,
+    scripts: Pool<Work>,
     background: JobQueue<Work>,
     /// One entry for each running job that writes.
     writers: Mutex<Vec<Weak<()>>>,
@@ -93,9 +89,9 @@ impl Jobs {
         let mut threads = Vec::new();
         for number in 0..THREADS {
             let thread = named(format!("aryavarth-job-{number}"));
-            threads.push(self.tasks.serve(thread, with_server(server, perform))?);
+            threads.push(self.tasks.serve(thread, with_server(server))?);
         }
-        let background = with_server(server, |work: Work, server| work(server));
+        let background = with_server(server);
         threads.push(self.background.serve(named("aryavarth-alone".to_owned()), background)?);
         self.fetches.allow_threads();
         self.scripts.allow_threads();
@@ -104,8 +100,8 @@ impl Jobs {
 
     /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the threads for
     /// other jobs get such tasks, and also do if no thread can start.
-    fn send(&self, server: &Arc<Server>, (pool, kind): (&Pool<Task>, &PoolKind), task: Task) {
-        let has_threads = pool.grow(kind, || with_server(server, perform));
+    fn send(&self, server: &Arc<Server>, (pool, kind): (&Pool<Work>, &PoolKind), task: Work) {
+        let has_threads = pool.grow(kind, || with_server(server));
         let queue = if has_threads { &pool.queue } else { &self.tasks };
         queue.send(task);
     }
@@ -130,7 +126,7 @@ impl Jobs {
 
     /// Runs a job that finishes a command. Its reply or its error goes to the session's client.
     pub fn run(&self, worker: usize, session: &Session, job: Job, unfinished: Unfinished) {
-        self.tasks.send(Task::new(worker, session, job, Some(unfinished)));
+        self.tasks.send(reply_work(worker, session, job, unfinished));
     }
 
     /// As [`run`](Jobs::run), for a job that runs a script.
@@ -142,13 +138,13 @@ impl Jobs {
         job: Job,
         unfinished: Unfinished,
     ) {
-        let task = Task::new(worker, session, job, Some(unfinished));
+        let task = reply_work(worker, session, job, unfinished);
         self.send(server, (&self.scripts, &SCRIPTS), task);
     }
 
-    /// Runs a job that reads the records of a command from disk. The command is retried afterwards.
-    pub fn fetch(&self, server: &Arc<Server>, worker: usize, session: &Session, job: Job) {
-        self.send(server, (&self.fetches, &FETCHING), Task::new(worker, session, job, None));
+    /// Runs work that reads records from the disk.
+    fn fetch(&self, server: &Arc<Server>, work: Work) {
+        self.send(server, (&self.fetches, &FETCHING), work);
     }
 
     /// Blocks a connection until `work` is done, without occupying a thread. Then its command is
@@ -189,14 +185,8 @@ impl Jobs {
     /// Runs all queued work on the calling thread, for a server without threads.
     #[cfg(feature = "simulation")]
     pub(crate) fn work_off(&self, server: &Arc<Server>) {
-        loop {
-            if let Some(task) = self.tasks.try_next() {
-                perform(task, server);
-            } else if let Some(work) = self.background.try_next() {
-                work(server);
-            } else {
-                return;
-            }
+        while let Some(work) = self.tasks.try_next().or_else(|| self.background.try_next()) {
+            work(server);
         }
     }
 
@@ -209,21 +199,14 @@ impl Jobs {
     }
 }
 
-/// Passes the server to `perform`, without keeping it alive.
-fn with_server<T, P: Fn(T, &Arc<Server>)>(
-    server: &Arc<Server>,
-    perform: P,
-) -> impl Fn(T) + use<T, P> {
+/// Runs work with the server, without keeping it alive.
+fn with_server(server: &Arc<Server>) -> impl Fn(Work) + use<> {
     let server = Arc::downgrade(server);
     move |work| {
         if let Some(server) = server.upgrade() {
-            perform(work, &server);
+            work(&server);
         }
     }
-}
-
-fn perform(Task { recipient, job, unfinished }: Task, server: &Arc<Server>) {
-    recipient.answer(server, job, unfinished);
 }
 
 impl Recipient {

@@ -72,6 +72,7 @@ use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
 use crate::error::{Error, Result};
+use crate::jobs::Fetches;
 use crate::run::Turn;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
@@ -101,6 +102,7 @@ pub struct Worker {
     scratch: Vec<u8>,
     ahead: Ahead,
     cold_reads: ColdReads,
+    fetches: Fetches,
     /// The queues to flush at the end of the round.
     touched: TouchedQueues,
     last_check: Duration,
@@ -161,6 +163,7 @@ impl Worker {
             scratch: vec![0; READ],
             ahead: Ahead::default(),
             cold_reads: ColdReads::default(),
+            fetches: Fetches::default(),
             touched: TouchedQueues::default(),
             last_check: Duration::ZERO,
             has_expired_keys: false,
@@ -314,6 +317,7 @@ impl Worker {
                 self.connections.slab[token].recent_turns.add(turn);
             }
         }
+        self.fetches.start(&self.server, &self.connections.handle);
         ready
     }
 
@@ -360,12 +364,13 @@ impl Worker {
         }
         let (mut received, sender) = (0, connection.session.sender);
         let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
+        let buffers = (&mut self.ahead, &mut self.fetches);
         if connection.input.is_empty() && connection.readable {
             let room = connection.read_size();
             let arrived = connection.read(&mut self.scratch[..room]);
             if let Arrived::Bytes(bytes) = arrived {
                 received = bytes;
-                let used = evaluate(turn(), connection, &mut self.ahead, &self.scratch[..bytes]);
+                let used = evaluate(turn(), connection, buffers, &self.scratch[..bytes]);
                 connection.input.extend_from_slice(&self.scratch[used..bytes]);
             }
         } else {
@@ -377,7 +382,7 @@ impl Worker {
                 received = bytes;
             }
             let mut input = std::mem::take(&mut connection.input);
-            let used = evaluate(turn(), connection, &mut self.ahead, &input);
+            let used = evaluate(turn(), connection, buffers, &input);
             if used == input.len() {
                 input = Vec::new();
             } else {

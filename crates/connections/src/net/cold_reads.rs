@@ -40,10 +40,11 @@ impl ColdReads {
         now < self.until.get()
     }
 
-    /// Records the duration of a command that this thread has run.
+    /// Records the duration of a command that this thread has run. Does nothing if the worker
+    /// already checks that records are in memory.
     #[inline]
-    pub fn note(&self, now: Duration, took: Duration) {
-        if took >= SUSPICIOUS {
+    pub fn note(&self, now: Duration, took: Duration, checks_anyway: impl FnOnce() -> bool) {
+        if took >= SUSPICIOUS && !checks_anyway() {
             self.look(now);
         }
     }

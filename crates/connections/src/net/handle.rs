@@ -36,6 +36,8 @@ pub enum Message {
     TunnelsReady(Vec<ClientId>),
     /// A job of a connection has finished, or a command that has waited for its keys.
     Done(JobDone),
+    /// The records that the requests of these clients have missed are in memory.
+    Fetched(Vec<ClientId>),
     /// Answer this client, whose wait for keys was ended by `CLIENT UNBLOCK`.
     Unblock(ClientId, UnblockReply),
     /// Serve the commands that wait for keys of this queue.

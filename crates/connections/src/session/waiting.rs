@@ -61,6 +61,11 @@ impl Waiting {
         (self.fetches, self.counted_lookups) = (0, 0);
     }
 
+    /// Makes the next run of the command one that may wait for the disk.
+    pub fn end_attempts(&mut self) {
+        self.fetches = MAX_FETCHES;
+    }
+
     /// Whether the command must now run where it may wait for the disk.
     #[inline]
     pub fn has_fetched_enough(&self) -> bool {

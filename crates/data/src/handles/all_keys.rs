@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 
 use crate::Data;
 use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
+use aryavarth_resp::Reply;
 
 pub use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
 pub use self::random::show_random;
@@ -63,6 +64,19 @@ impl Asker {
             Mode::Single => Ok(()),
         }
     }
+}
+
+/// Runs a job that reads many keys on another thread. In a transaction or a script it runs at once,
+/// which must not happen during an attempt.
+fn offload(
+    cx: &mut Context<'_, '_>,
+    reply: &mut Reply<'_>,
+    job: impl FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send + 'static,
+) -> CommandResult {
+    if cx.mode == Mode::Transaction {
+        cx.access.attempt.abandon()?;
+    }
+    cx.offload(reply, job)
 }
 
 /// Calls `show` for every entry of the asker's database until it returns `Break`.

@@ -12,20 +12,27 @@
 use aryavarth::{Misses, Waiting};
 use aryavarth_write_path::{BatchId, QueueGuard, QueueId, Savepoint};
 
+use crate::error::{CommandError, CommandResult};
+
+/// Ends an attempt that was abandoned. Clients never get it.
+const ABANDONED: CommandError = CommandError::text("TRYAGAIN The request runs again");
+
 /// Whether the reads of the current request may wait, and where its writes begin.
 #[derive(Debug)]
 pub struct Attempt {
     waiting: Waiting,
+    is_abandoned: bool,
     /// The open batch before the first write. Its queue stays locked from then on.
     before_writes: Option<(BatchId, Savepoint)>,
 }
 
 impl Attempt {
     /// Outside of an attempt, reads wait.
-    pub(super) const NONE: Attempt = Attempt { waiting: Waiting::Allowed, before_writes: None };
+    pub(super) const NONE: Attempt =
+        Attempt { waiting: Waiting::Allowed, is_abandoned: false, before_writes: None };
 
     pub fn begin(&mut self) {
-        *self = Attempt { waiting: Waiting::Refused, before_writes: None };
+        *self = Attempt { waiting: Waiting::Refused, ..Attempt::NONE };
     }
 
     #[inline]
@@ -41,7 +48,20 @@ impl Attempt {
     /// Whether the attempt has failed, so that further work on it is wasted.
     #[inline]
     pub fn has_missed(&self) -> bool {
-        self.is_running() && Misses::exist()
+        self.is_running() && (self.is_abandoned || Misses::exist())
+    }
+
+    /// Called before reads that must wait, and are too many to repeat after a later miss.
+    ///
+    /// # Errors
+    /// During an attempt. The request then runs again without one, on another thread if it can.
+    pub(super) fn abandon(&mut self) -> CommandResult {
+        self.is_abandoned = self.is_running();
+        if self.is_abandoned { Err(ABANDONED) } else { Ok(()) }
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned
     }
 
     /// Called before anything is added to the open batch.

@@ -335,7 +335,13 @@ fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt
     page.gauge("aryavarth_memory_budget", "Memory for records; 0 for no limit", bytes, budget)?;
     page.gauge("aryavarth_cache", "Memory of the record cache", bytes, store.cache_bytes)?;
     page.gauge("aryavarth_cache_records", "Records in the cache", None, store.cached_records)?;
-    page.counter("aryavarth_disk_reads", "Records fetched from the disk", None, store.disk_reads)?;
+    page.gauge(
+        "aryavarth_compressed",
+        "Log with compressed values",
+        bytes,
+        store.compressed_bytes,
+    )?;
+    page.counter("aryavarth_disk_reads", "Disk reads for requests", None, store.disk_reads)?;
     let (requests, waits) = (stats.data_requests(), stats.counts().disk_waits);
     page.counter("aryavarth_data_requests", "Requests that read or write data", None, requests)?;
     page.counter("aryavarth_disk_waits", "Requests that waited for a disk read", None, waits)

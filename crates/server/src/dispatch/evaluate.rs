@@ -52,7 +52,7 @@ pub enum Flow {
 pub enum Wait {
     /// The end of its job.
     Job,
-    /// The records that its request has missed. The caller [fetches](Turn::fetch_misses) them.
+    /// The records that its request has missed. The caller [takes](Turn::take_misses) and fetches them.
     Disk,
     /// This moment of the monotonic clock.
     Until(Duration),
@@ -435,6 +435,9 @@ impl Turn<'_> {
     #[cold]
     fn has_missed(&mut self, session: &mut Session) -> bool {
         let access = &mut self.access;
+        if access.attempt.is_abandoned() {
+            session.waiting.end_attempts();
+        }
         if !access.attempt.end(&mut access.guard) {
             self.cold_reads.found();
             return false;

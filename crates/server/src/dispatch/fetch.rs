@@ -69,7 +69,7 @@ pub(super) fn may_attempt(session: &Session, spec: &'static Registered) -> bool 
 
 /// Whether a command has no effect but its reply and its writes.
 fn is_repeatable_command(spec: &'static Registered) -> bool {
-    matches!(spec.entry().1, Handler::Data(_)) && !spec.is_about_all_keys
+    matches!(spec.entry().1, Handler::Data(_))
 }
 
 /// Notes the misses of the next requests of a pipeline, so that the same fetch has them.

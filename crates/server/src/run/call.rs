@@ -135,8 +135,9 @@ impl ServerContext<'_, '_> {
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let waiting = &self.session.waiting;
-        let needs_no_session =
-            matches!(self.handler, Handler::Data(_)) && !self.spec.changes_session();
+        let needs_no_session = matches!(self.handler, Handler::Data(_))
+            && !self.spec.changes_session()
+            && !self.spec.is_about_all_keys;
         let keeps_missing = waiting.has_fetched_enough() && needs_no_session;
         if self.mode == Mode::Single {
             self.turn.access.element_reads.counted_lookups = waiting.counted_lookups;

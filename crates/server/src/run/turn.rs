@@ -12,7 +12,6 @@ use aryavarth_connections::stats::WorkerStats;
 use aryavarth_data::Sender;
 use aryavarth_data::handles::access::{DataAccess, ReadClock};
 use aryavarth_data::memory::Charge;
-use aryavarth_resp::Reply;
 use aryavarth_write_path::TouchedQueues;
 
 use crate::scripting::running::Allowance;
@@ -87,20 +86,15 @@ impl<'s> Turn<'s> {
         self.access.data.store.exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
-    /// Starts to fetch the misses of this thread. Then the connection continues with the same request.
+    /// Takes the misses of this thread, for a fetch after which the same request runs again.
     #[cold]
-    pub(crate) fn fetch_misses(&self, session: &mut Session) {
+    pub(crate) fn take_misses(&self, session: &mut Session) -> Misses {
         if session.waiting.fetches == 0 {
             self.stats.waited_for_disk();
         }
         session.waiting.fetches += 1;
         self.cold_reads.missed(self.began);
-        let misses = Misses::take();
-        let fetch = move |server: &Arc<Server>, _: &mut Reply<'_>| {
-            server.data.store.fetch(misses);
-            Ok(())
-        };
-        self.server.jobs.fetch(self.server, self.worker, session, Box::new(fetch));
+        Misses::take()
     }
 
     /// Prefetches what reading these keys will need, all at once.

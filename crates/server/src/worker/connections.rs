@@ -16,6 +16,7 @@ use slab::Slab;
 
 use super::STEP;
 use super::connection::{BlockedOn, Connection};
+use super::deliver::release_messages;
 use super::ready::Ready;
 use super::requests::pause_above;
 use crate::server::Server;
@@ -77,6 +78,16 @@ impl Connections {
         (connection.blocked_on, connection.readable) = (BlockedOn::Nothing, true);
         connection.held_invalidations.release(connection.session.protocol, &mut connection.output);
         self.list(token);
+    }
+
+    /// Runs the request of a client again, after a fetch of its records.
+    pub fn retry(&mut self, client: ClientId) {
+        let Some(token) = self.token_of(client) else { return };
+        // Keeps `readable`: the request is already buffered, so the socket needs no extra read.
+        let readable = self.slab[token].readable;
+        self.resume(token);
+        self.slab[token].readable = readable;
+        release_messages(self, token);
     }
 
     /// Ends a connection, even if it waits. The round that serves it next closes it.

@@ -39,6 +39,9 @@ impl Worker {
                     clients.into_iter().for_each(|client| connections.note_tunnel(client));
                 }
                 Message::Done(done) => self.finish_job(done),
+                Message::Fetched(clients) => {
+                    clients.into_iter().for_each(|client| connections.retry(client));
+                }
                 Message::Unblock(client, reply) => self.unblock(client, reply),
                 Message::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
                 Message::Refill(client) => {

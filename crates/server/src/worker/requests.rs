@@ -8,6 +8,7 @@ use aryavarth_settings::LiveConfig;
 use super::connection::{BlockedOn, Connection};
 use crate::command::registry;
 use crate::dispatch::{Flow, Wait, fetch};
+use crate::jobs::Fetches;
 use crate::run::Turn;
 
 /// Bytes of replies and published messages of a connection after which the worker continues with others.
@@ -38,7 +39,7 @@ pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize
 pub(super) fn evaluate(
     mut turn: Turn<'_>,
     connection: &mut Connection,
-    ahead: &mut Ahead,
+    (ahead, fetches): (&mut Ahead, &mut Fetches),
     bytes: &[u8],
 ) -> usize {
     let server = turn.server();
@@ -74,7 +75,7 @@ pub(super) fn evaluate(
                 if wait == Wait::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
                     fetch::request_next(&turn.access.reader, next);
-                    turn.fetch_misses(&mut connection.session);
+                    fetches.add(connection.client().id, turn.take_misses(&mut connection.session));
                 }
                 connection.blocked_on = wait.into();
                 connection.decoder.restart();

@@ -84,6 +84,11 @@ fn workers_never_wait_for_the_disk() {
         &["BLPOP list:4 1"],
         &["SINTER set:1 set:2"],
         &["COPY hash:4 copy"],
+        &["SCAN 0 COUNT 100"],
+        &["SET text:6:1 blind", "SET text:6:40 blind", "SCAN 0 COUNT 1000 STRICT"],
+        &["KEYS text:1:11"],
+        &["MULTI", "SCAN 0 COUNT 1000", "EXEC"],
+        &["EVAL return_redis.call('SCAN',0,'COUNT',100) 0"],
         &["MULTI", "APPEND text:4:1 more", "HGETALL hash:5", "LPOP list:5", "EXEC"],
         &["EVAL return_redis.call('HVALS','hash:'..redis.call('STRLEN','text:5:5')%7) 0"],
     ];
@@ -96,6 +101,57 @@ fn workers_never_wait_for_the_disk() {
         waited.extend((waits > 0).then_some((lines, waits)));
     }
     assert!(waited.is_empty(), "{waited:#?}");
+}
+
+/// With this budget, single records are read past the page cache, and share a thread.
+#[test]
+fn many_clients_get_their_own_values_from_shared_fetches() {
+    let mut cold = Cold::start();
+    // Every fourth value is too long for the record cache.
+    let value = |number: usize| number.to_string().repeat([100, 100, 2000, 20_000][number % 4]);
+    cold.send(&(10..50).map(|it| format!("SET value:{it} {}", value(it))).collect::<Vec<_>>());
+    let filler = |number| format!("SET filler:{number} {}", "x".repeat(50_000));
+    cold.send(&(0..240).map(filler).collect::<Vec<_>>());
+    cold.send(&["CONFIG SET memory-budget 6mb"]);
+    eventually("reads are direct", || cold.machine.server().data.store.reads_directly());
+    let connect = |number| (number, Connection::at_socket(cold.machine.socket()).unwrap());
+    let mut clients: Vec<_> = (10..50).map(connect).collect();
+    let before = cold.disk.cold_reads_of(WORKERS);
+    cold.disk.evict_pages();
+    for (number, client) in &mut clients {
+        client.exchange(&request(&["GET".into(), format!("value:{number}").into_bytes()]), 0);
+    }
+    for (number, client) in &mut clients {
+        assert_eq!(client.exchange(&[], 1), [Reply::Bulk(value(*number).into())]);
+    }
+    assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
+}
+
+#[test]
+fn keys_are_drawn_and_scanned_without_a_wait() {
+    let mut cold = Cold::start();
+    let before = cold.disk.cold_reads_of(WORKERS);
+    cold.disk.evict_pages();
+    assert!(matches!(cold.send(&["RANDOMKEY"])[..], [Reply::Bulk(_)]));
+    let Reply::Array(page) = cold.send_cold(&["SCAN 0 COUNT 1000"]) else { panic!("no page") };
+    assert!(matches!(&page[1], Reply::Array(keys) if keys.len() == (50 + 4) * OWNERS));
+    assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
+}
+
+#[test]
+fn a_pass_over_all_keys_is_not_repeated_and_leaves_the_worker_if_it_can() {
+    let mut cold = Cold::start();
+    let before = cold.disk.cold_reads_of(WORKERS);
+    for call in ["'KEYS','text:1:*'", "'SCAN',0,'COUNT',5000", "'RANDOMKEY'"] {
+        cold.disk.evict_pages();
+        let reply = cold.send(&[format!("EVAL return_#redis.call({call})>0 0")]);
+        assert_eq!((reply, cold.disk.cold_reads_of(WORKERS)), (vec![Reply::Integer(1)], before));
+    }
+    cold.disk.evict_pages();
+    cold.send(&["MULTI", "KEYS none*", "HVALS hash:1", "HVALS hash:2", "EXEC"]);
+    let stats = cold.send(&["INFO commandstats"]).pop();
+    let Some(Reply::Bulk(stats)) = stats else { panic!("{stats:?}") };
+    assert!(String::from_utf8(stats).unwrap().contains("cmdstat_keys:calls=2,"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use aryavarth::{Keyspace, ScanPosition};
 use aryavarth_resp::Reply;
 use aryavarth_topology::Database;
 
-use super::{Asker, each_entry};
+use super::{Asker, each_entry, offload};
 use crate::Context;
 use crate::error::CommandResult;
 use crate::handles::context::Mode;
@@ -23,15 +23,16 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
     }
     let keyspace = cx.keyspace();
     let own = scope.own_keys(keyspace)?;
-    // A transaction cannot wait on another thread.
-    let needs_disk = cx.mode == Mode::Single && keyspace.len_needs_disk();
+    // A transaction without an attempt cannot wait on another thread.
+    let can_move = cx.mode == Mode::Single || cx.access.attempt.is_running();
+    let needs_disk = can_move && keyspace.len_needs_disk();
     if !cx.sees_uncommitted() && !needs_disk {
         reply.integer(keyspace.len().saturating_sub(own) as i64);
         return Ok(());
     }
     if cx.is_spread() || needs_disk {
         let (view, keyspace) = (View::of(cx), keyspace.clone());
-        return cx.offload(reply, move |data, reply| {
+        return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
             reply.integer(keyspace.len().saturating_sub(own) as i64);
             Ok(())
@@ -51,7 +52,7 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
 /// scope is the whole store.
 fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -> CommandResult {
     let (view, asker, keyspace) = (View::of(cx), Asker::of(cx), cx.keyspace().clone());
-    cx.offload(reply, move |data, reply| {
+    offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let now = data.store.now();
         let at_once = if view.is_bare() { scope.count_at_once(data, &keyspace)? } else { None };

@@ -7,7 +7,7 @@ use crate::Data;
 use aryavarth_resp::Reply;
 
 use super::count::uncommitted_keys;
-use super::{Asker, each_entry};
+use super::{Asker, each_entry, offload};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::uncommitted::View;
@@ -21,9 +21,10 @@ const TRIES: usize = 100;
 /// are no others.
 pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     let scope = cx.scope();
-    if cx.is_spread() {
+    // A retry would draw another key and miss again, so another thread runs the command.
+    if cx.is_spread() || cx.access.attempt.is_running() {
         let (view, asker) = (View::of(cx), Asker::of(cx));
-        return cx.offload(reply, move |data, reply| {
+        return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
             reply.bulk_or_null(committed_key(data, &asker, &scope)?.as_deref());
             Ok(())
@@ -53,7 +54,7 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
     }
     // Nearly all keys of the keyspace are expired, removed, or outside the scope.
     let asker = Asker::of(cx);
-    cx.offload(reply, move |data, reply| {
+    offload(cx, reply, move |data, reply| {
         reply.bulk_or_null(first_key(data, &asker, &scope, &removed)?.as_deref());
         Ok(())
     })

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 
 use crate::Data;
-use aryavarth::ScanPosition;
+use aryavarth::{Error, ScanPosition};
 use aryavarth_resp::{CountedItems, Reply};
 use aryavarth_values::glob::{self, Pattern, Prefix};
 use aryavarth_values::integer;
 use aryavarth_values::types::ValueType;
 
-use super::{Asker, each_entry, each_key_of_snapshot};
+use super::{Asker, each_entry, each_key_of_snapshot, offload};
 use crate::Context;
 use crate::error::CommandResult;
 use crate::handles::context::Mode;
@@ -40,7 +40,7 @@ pub fn show_matching(
     }
     let (view, scope, pattern) = (View::of(cx), cx.scope(), pattern.to_vec());
     let asker = Asker::of(cx);
-    cx.offload(reply, move |data, reply| {
+    offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let matches = Matches::new(Some(&pattern));
         let now = data.store.now();
@@ -116,9 +116,10 @@ pub fn show_page(
     let (view, asker) = (View::of(cx), Asker::of(cx));
     let is_short = asked.count <= AT_ONCE && asker.keyspace.estimated_len() <= LARGE_STORE;
     if is_short && !view.has_to_wait() {
-        return Ok(go_over((cx.data(), &asker), &view, &scope, &asked, reply)?);
+        let page = || go_over((cx.data(), &asker), &view, &scope, &asked, reply);
+        return Ok(cx.access.attempt.waiting().during(page)?);
     }
-    cx.offload(reply, move |data, reply| {
+    offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         Ok(go_over((data, &asker), &view, &scope, &asked, reply)?)
     })
@@ -155,7 +156,7 @@ fn go_over(
         }
     })?;
     if let Some(error) = scanned.corruption {
-        if asked.on_corruption == OnCorruption::Fail {
+        if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
             return Err(error);
         }
         tracing::error!(%error, "SCAN left out a key that cannot be read");

@@ -34,7 +34,7 @@ fn can_be_undone(spec: &Spec) -> bool {
 
 /// Whether a transaction can run again after it has missed a record.
 pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
-    transaction.commands().all(|(spec, _)| can_be_undone(spec) && !spec.is_about_all_keys)
+    transaction.commands().all(|(spec, _)| can_be_undone(spec) && !spec.writes_all_keys())
 }
 
 /// Runs a transaction whose watched keys are unchanged, and still watched.

@@ -15,7 +15,7 @@ const CHARTS = [
   { title: "Disk", unit: format.size, lines: [["log", "log"], ["live", "live data"]] },
   { title: "Compaction", unit: format.size, lines: [["stale", "stale data"], ["compaction_debt", "backlog"]] },
   { title: "Hit ratio", unit: format.percent, lines: [["hit_percent", "requests served from memory"]] },
-  { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "records"], ["disk_waits", "waiting requests"]] },
+  { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "reads"], ["disk_waits", "waiting requests"]] },
   { title: "Disk writes", unit: format.flow, lines: [["disk_writes", "all"], ["client_writes", "data of clients"]] },
 ];
 

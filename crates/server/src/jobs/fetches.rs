@@ -1,0 +1,71 @@
+//! Reads the records that requests have missed, on other threads. Then the requests run again.
+//!
+//! Waking a thread costs more CPU time than a short read. So the requests of a worker's round that
+//! lack one record each share a thread, which gives the disk all their reads at once. Every other
+//! request has a thread of its own, so that no client waits for the long reads of another.
+
+use std::sync::Arc;
+
+use aryavarth::Misses;
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::net::{Message, WorkerHandle};
+
+use crate::server::Server;
+
+/// Maximum number of requests that share a thread.
+const MAX_SHARED: usize = 16;
+
+/// The requests of one worker that wait for the start of their fetch.
+#[derive(Default)]
+pub(crate) struct Fetches(Vec<(ClientId, Misses)>);
+
+impl Fetches {
+    pub fn add(&mut self, client: ClientId, misses: Misses) {
+        self.0.push((client, misses));
+    }
+
+    /// Starts all fetches. `worker` gets a message for each client whose records are in memory.
+    #[inline]
+    pub fn start(&mut self, server: &Arc<Server>, worker: &Arc<WorkerHandle>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let reads_directly = server.data.store.reads_directly();
+        let needs_own_thread =
+            |(_, misses): &mut (_, Misses)| !reads_directly || !misses.is_single_record();
+        self.0
+            .extract_if(.., needs_own_thread)
+            .for_each(|request| start_alone(server, worker, request));
+        while !self.0.is_empty() {
+            start_shared(server, worker, self.0.drain(..self.0.len().min(MAX_SHARED)).collect());
+        }
+    }
+}
+
+fn start_alone(
+    server: &Arc<Server>,
+    worker: &Arc<WorkerHandle>,
+    (client, misses): (ClientId, Misses),
+) {
+    let worker = Arc::clone(worker);
+    let fetch = move |server: &Arc<Server>| {
+        server.data.store.fetch(misses);
+        worker.send(Message::Fetched(vec![client]));
+    };
+    server.jobs.fetch(server, Box::new(fetch));
+}
+
+fn start_shared(
+    server: &Arc<Server>,
+    worker: &Arc<WorkerHandle>,
+    mut requests: Vec<(ClientId, Misses)>,
+) {
+    let worker = Arc::clone(worker);
+    let fetch = move |server: &Arc<Server>| {
+        server.data.store.fetch_directly(requests.iter_mut().map(|(_, misses)| misses));
+        let done = requests.extract_if(.., |(_, misses)| misses.is_empty());
+        worker.send(Message::Fetched(done.map(|(client, _)| client).collect()));
+        requests.into_iter().for_each(|request| start_alone(server, &worker, request));
+    };
+    server.jobs.fetch(server, Box::new(fetch));
+}
