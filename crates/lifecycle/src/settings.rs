@@ -65,8 +65,12 @@ pub const SETTINGS: &[Setting] = &[
     Setting { name: "cluster-timeout", choices: &[("1s", ""), ("2s", "cluster-timeout 2s")] },
     // A sharded site is founded with three shards, or splits them by itself.
     Setting { name: "shards", choices: &[("fixed", ""), ("growing", "")] },
-    // With a tiny budget, each start also drops the store from the page cache.
-    Setting { name: "memory-budget", choices: &[("ample", ""), ("tiny", "memory-budget 16kb")] },
+    // With a tiny budget, each start also drops the store from the page cache. Its small segments
+    // fill during a run, so that compaction compresses and gathers them.
+    Setting {
+        name: "memory-budget",
+        choices: &[("ample", ""), ("tiny", "memory-budget 16kb\nsegment-size 1mb")],
+    },
 ];
 
 /// The position of a choice for each row of `SETTINGS`.

@@ -1,4 +1,4 @@
-//! Events at the limit of `maxmemory`.
+//! Events at the limits of `maxmemory` and `memory-budget`.
 
 use aryavarth_resp::Value;
 
@@ -10,6 +10,18 @@ use crate::settings::MEMORY_LIMIT;
 use crate::world::World;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
+
+/// Fills two segments with similar values, and waits until one is compressed. They stay for later events.
+pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
+    let session =
+        |at: usize| (0..200).map(move |field| format!("field-{field}={:08};", at * field));
+    let set = |at| format!("SET session{at} {}", session(at).collect::<String>());
+    world.write(&(0..560).map(set).collect::<Vec<_>>())?;
+    world.write(lines)?;
+    eventually("a segment to be compressed", || {
+        Ok(info(world.site.port(), "aryavarth_compressed_bytes")? != "0")
+    })
+}
 
 /// Writes twice the limit, but deletes it as it goes: nothing may be evicted or refused.
 pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
