@@ -24,6 +24,8 @@ OPTIONS = {
     "--rocksdb.wal_size_limit_mb 0",
     "redis": "--bind 127.0.0.1 --port {port} --save '' --appendonly yes",
 }
+# Ends the name of a row that is repeated on a slow disk.
+SLOW = ", slow disk"
 
 
 class Server(NamedTuple):
@@ -37,6 +39,12 @@ class Row(NamedTuple):
     clients: int
     pipeline: int = 1
     warms_up: bool = False
+    # Whether it runs with the limit of `--then-iops`.
+    is_slow: bool = False
+
+    @property
+    def name(self):
+        return self.work + SLOW * self.is_slow
 
     @property
     def is_fill(self):
@@ -91,6 +99,7 @@ FIGURES = {
     "worst_ping_ms": ("PING, worst ms", 0),
     "read": ("B read a request", 0),
     "written": ("B written a request", 0),
+    "rest": ("background work, s", 0),
     "disk_mb": ("disk MB", 0),
     "heap_mb": ("heap MB", 0),
     "bad": ("errors and missing values", 0),
@@ -138,16 +147,31 @@ def pinging(port):
 
 def measure(container, generator, row, keys, options):
     load = (container.port, row.work, keys, row.clients, row.pipeline)
-    if options.iops and not row.is_fill:
-        container.limit_reads(options.iops)
+    if iops := options.then_iops if row.is_slow else not row.is_fill and options.iops:
+        container.limit_reads(iops)
     if row.warms_up:
         generator.run(*load, options.warm)
+    runs = 1 if row.is_fill else options.runs
+    return summarize([measure_once(container, generator, row, load, options) for _ in range(runs)])
+
+
+def rest(container, longest):
+    """Waits until the server has ended its background work. Returns the seconds that it has worked."""
+    start = time.monotonic()
+    while (passed := time.monotonic() - start) < longest:
+        before = container.cpu_seconds()
+        time.sleep(min(3, longest - passed))
+        if container.cpu_seconds() - before < 0.1:
+            return passed
+    return longest
+
+
+def measure_once(container, generator, row, load, options):
     before = container.disk_traffic()
     with pinging(container.port) as pings:
         report = generator.run(*load, options.fill_timeout if row.is_fill else options.seconds)
     read, written = ((new - old) / max(report.requests, 1) for new, old in zip(container.disk_traffic(), before))
-    if row.is_fill:
-        time.sleep(options.rest)
+    rested = rest(container, options.rest) if row.is_fill else 0
     return {
         "rate": report.rate,
         "p99_ms": report.p99_ms,
@@ -155,6 +179,7 @@ def measure(container, generator, row, keys, options):
         "worst_ping_ms": max(pings, default=0),
         "read": read,
         "written": written,
+        "rest": rested,
         "disk_mb": container.disk_mb(),
         "heap_mb": container.heap_mb(),
         "bad": report.errors + report.missing,
@@ -172,15 +197,17 @@ def run_part(server, part, rows, generator, options):
         container.await_data()
         for row in rows:
             try:
-                yield row.work, measure(container, generator, row, keys, options)
+                yield row.name, measure(container, generator, row, keys, options)
             except (Failed, OSError) as error:
                 raise Failed(f"{error}; OOM kills: {container.oom_kills()}; {container.process.report()}") from error
 
 
-def selected_rows(part, names):
+def selected_rows(part, options):
     """The fills of a part run if any of its rows does."""
-    chosen = [row for row in PARTS[part] if part in names or row.work in names]
-    return [row for row in PARTS[part] if row in chosen or (chosen and row.is_fill)]
+    chosen = [row for row in PARTS[part] if part in options.rows or row.work in options.rows]
+    with_target = {target.work for target in TARGETS if target.bound_with_iops and options.then_iops}
+    slow = [row._replace(is_slow=True) for row in chosen if row.work in with_target and not row.is_fill]
+    return [row for row in PARTS[part] if row in chosen or (chosen and row.is_fill)] + slow
 
 
 def summarize(rounds):
@@ -190,7 +217,7 @@ def summarize(rounds):
 
 def print_targets(medians, servers, has_iops):
     print_heading("server", "work", "figure", "value", "ratio to peer", "target", "met")
-    for target in TARGETS:
+    for target in TARGETS + [it._replace(work=it.work + SLOW, bound=it.bound_with_iops) for it in TARGETS]:
         of_work = medians.get(target.work, {})
         measured = [server for server in servers if server.label in of_work]
         peer = next((server for server in measured if server.kind == target.peer), None)
@@ -223,13 +250,15 @@ def parse_options():
     add("servers", nargs="+", type=parse_server, metavar="[LABEL:]KIND=COMMAND", help=f"kinds: {', '.join(OPTIONS)}")
     add("--limit", type=int, default=256, metavar="MB", help="memory of each server but Redis; 0 for no limit")
     add("--iops", type=int, help="limit of disk reads a second, after the fills")
+    add("--then-iops", type=int, metavar="IOPS", help="in the end, repeats rows with this limit, on the same data")
     add("--keys", type=int, default=3_000_000, help="strings; each type of collection has two thirds as many elements")
     add("--value-bytes", type=int, default=0, help="length of strings; 0 for sessions of about 500 bytes")
     add("--rows", type=lambda text: text.split(","), default=",".join(PARTS), help="names of rows or parts")
     add("--rounds", type=int, default=1, help="repetitions, each with new servers; the summary has medians")
+    add("--runs", type=int, default=1, help="repetitions of a row on the same server; the table has medians")
     add("--seconds", type=float, default=8, help="duration of a row")
     add("--warm", type=float, default=8, metavar="S", help="warm-up before get-zipf and get-hot")
-    add("--rest", type=float, default=3, metavar="S", help="pause after each fill, before the disk is measured")
+    add("--rest", type=float, default=3, metavar="S", help="longest wait for background work after a fill")
     add("--fill-timeout", type=float, default=240, metavar="S", help="what a fill has not written by then is an error")
     add("--dir", help="where the data goes, instead of the temporary directory")
     add("--out", type=Path, metavar="FILE", help="writes the figures of all rounds as JSON")
@@ -243,7 +272,7 @@ def parse_options():
 
 def main():
     options = parse_options()
-    parts = {part: rows for part in PARTS if (rows := selected_rows(part, options.rows))}
+    parts = {part: rows for part in PARTS if (rows := selected_rows(part, options))}
     headings = ["server", "work", *(heading for heading, _ in FIGURES.values())]
     results, failures = {}, []
     print_heading(*headings)

@@ -99,6 +99,10 @@ class Container:
     def oom_kills(self):
         return field(self.memory / ("memory.events" if IS_VERSION_2 else "memory.oom_control"), "oom_kill")
 
+    def cpu_seconds(self):
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
     def disk_traffic(self):
         """The bytes that the process has read and written."""
         return [field(f"/proc/{self.process.pid}/io", name) for name in ("read_bytes", "write_bytes")]
