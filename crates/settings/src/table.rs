@@ -126,7 +126,7 @@ settings! {
         /// Maximum rate at which compaction reads and writes, in total
         "compaction-budget" compaction_budget: Bytes =
             Bytes(128 << 20), [64 << 10, i64::MAX] "a second", Restart;
-        /// When compaction compresses values: auto (while the data is larger than the memory), always,
+        /// When compaction compresses values: auto (while the log is larger than the memory budget), always,
         /// never; earlier releases cannot open a store that had compressed values
         "compression" compression: Compression = Compression::Auto, Restart;
         /// Amount of written data after which a checkpoint of the index is saved; smaller values
