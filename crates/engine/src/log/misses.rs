@@ -21,6 +21,8 @@ use crate::reclaim::{Guard, pin};
 
 /// Maximum number of misses that a thread notes. The next attempt notes the others.
 const MAX_NOTED: usize = 4096;
+/// Maximum number of direct reads of one request at a time. Each has a buffer, and may open a file.
+const MAX_DIRECT_READS: usize = 32;
 /// Bytes before and after a record that are read with it if a search needs its neighbours.
 const NEIGHBOURHOOD: u64 = 8 << 10;
 
@@ -166,16 +168,19 @@ impl Misses {
     pub(crate) fn fetch(mut self, segments: &Segments) {
         self.0.sort_unstable_by_key(|miss| miss.location);
         self.0.dedup_by_key(|miss| miss.location);
-        let mut apart = Misses(Vec::new());
+        let mut apart = Vec::new();
         if segments.memory.reads_directly() {
             let all = std::mem::take(&mut self.0);
             for run in all.chunk_by(Miss::is_next_to) {
                 let is_apart = matches!(run, [Miss { need: Need::Record, .. }]);
-                if is_apart { &mut apart } else { &mut self }.0.extend(run);
+                if is_apart { &mut apart } else { &mut self.0 }.extend_from_slice(run);
             }
         }
-        Misses::fetch_directly([&mut apart], segments);
-        self.0.append(&mut apart.0);
+        for part in apart.chunks(MAX_DIRECT_READS) {
+            let mut part = Misses(part.to_vec());
+            Misses::fetch_directly([&mut part], segments);
+            self.0.append(&mut part.0);
+        }
         if self.0.len() > 1 {
             read_ahead::announce(segments, self.0.iter().map(|miss| miss.location).collect());
         }
