@@ -109,8 +109,9 @@ impl MemoryBudget {
             return;
         }
         let cache = self.cache.get_or_init(|| RecordCache::new(largest));
-        *capacity = wanted;
-        if wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
+        // The tables of a cache that was off were laid out for another budget.
+        let was_off = std::mem::replace(capacity, wanted) == 0;
+        if was_off || wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
             cache.replace(largest.max(1));
             if std::mem::take(peak) > WORTH_RETURNING {
                 reclaim::wait_for_readers();
@@ -153,6 +154,18 @@ mod tests {
             cache.bytes()
         });
         assert_eq!([after(25), after(23)], [full, 0]);
+    }
+
+    #[test]
+    fn a_small_cache_takes_long_records_after_an_ample_budget() {
+        let budget = MemoryBudget::new(0);
+        for megabytes in [6, 100_000, 6] {
+            budget.set(megabytes * MB);
+            budget.compare(1000 * MB);
+        }
+        let (cache, place) = (budget.cache().unwrap(), Place::new(SegmentId(1), 0));
+        cache.insert(place, [0; 15_000].into());
+        assert!(cache.contains(place));
     }
 
     #[test]
