@@ -142,8 +142,11 @@ impl FormerEntries {
         self.skip_other_sections();
         self.next = 0;
         self.read_ahead = ReadAhead::default();
-        for record in records {
-            let key = self.read(record, |record| record.key.to_vec())?;
+        records.sort_unstable();
+        let (segments, mut read_ahead) = (&self.snapshot.contents().segments, ReadAhead::default());
+        for (number, record) in records.iter().enumerate() {
+            read_ahead.reach(segments, &records, number, |location| *location);
+            let key = self.read(*record, |record| record.key.to_vec())?;
             self.changed_keys.insert(key);
         }
         // After its end, the locations may belong to other segments.
