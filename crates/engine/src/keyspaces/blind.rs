@@ -115,11 +115,11 @@ fn stale_length(segments: &Segments, displaced: &Displaced, guard: &Guard) -> Re
     Ok(segment.match_key(guard, location.offset(), &displaced.by)?.map(|found| found.length))
 }
 
-/// Verifies the entries of all keyspaces that were displaced before this call. Returns their number.
+/// Verifies the entries of all keyspaces that were displaced before this call.
 ///
 /// # Errors
 /// If the key of a record cannot be read. All other entries are verified.
-pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<usize> {
+pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), None)
 }
 
@@ -132,7 +132,7 @@ pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
 }
 
 /// As [`verify_all`], for one keyspace.
-pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<usize> {
+pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), None)
 }
 
@@ -184,7 +184,7 @@ fn verify<'k>(
     segments: &Segments,
     keyspaces: impl Iterator<Item = &'k KeyspaceState>,
     only: Option<SegmentSlot>,
-) -> Result<usize> {
+) -> Result<()> {
     let mut all: Vec<(&Index, TableNumber, Entry)> = Vec::new();
     for keyspace in keyspaces {
         let KeyIndex::Hashed(index) = &keyspace.index else { continue };
@@ -195,11 +195,10 @@ fn verify<'k>(
         });
     }
     all.sort_unstable_by_key(|(.., entry)| entry.location());
-    let (mut read_ahead, mut outcome) = (ReadAhead::with_distance(MAX_DISTANCE), Ok(all.len()));
+    let (mut read_ahead, mut outcome) = (ReadAhead::with_distance(MAX_DISTANCE), Ok(()));
     for (number, (index, table, entry)) in all.iter().enumerate() {
         read_ahead.reach(segments, &all, number, |(.., entry)| entry.location());
-        let verified = verify_entry(segments, index, *table, *entry);
-        outcome = outcome.and_then(|count| verified.map(|()| count));
+        outcome = outcome.and(verify_entry(segments, index, *table, *entry));
     }
     outcome
 }

@@ -197,3 +197,14 @@ fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
         |key| without_waiting((&disk, &store), || store.get(&key).map(|it| it.unwrap().len()));
     assert_eq!(keys.map(length), [480, 480, 480, 3000, 20_000].map(|length| (length, 0)));
 }
+
+#[test]
+fn one_fetch_reads_a_hundred_scattered_records_directly() {
+    let (disk, store) = cold_store(BUDGET);
+    store.set("long", vec![1; 12 << 20]).unwrap();
+    store.set_memory_budget(6 << 20);
+    disk.evict_pages();
+    Waiting::Refused.during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
+    store.fetch(Misses::take());
+    assert_eq!((waits_for_hot(&disk, &store), store.stats().cached_records), (0, 100));
+}

@@ -143,7 +143,7 @@ impl Recovery<'_> {
     /// that replaced them may have been acknowledged without reading them.
     pub(in crate::recovery) fn verify_displaced(&mut self) -> Result<()> {
         self.displaced_bytes = 0;
-        unless_unreadable(blind::verify_all(&self.segments, &self.keyspaces).map(drop))
+        unless_unreadable(blind::verify_all(&self.segments, &self.keyspaces))
     }
 
     /// Reports corruption if the manifest does not name the keyspace of a record.
