@@ -6,6 +6,7 @@
 pub mod control_group;
 pub mod crashes;
 pub mod files;
+pub mod heap;
 pub mod logging;
 pub mod panics;
 pub mod process;

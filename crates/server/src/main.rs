@@ -21,9 +21,9 @@ use aryavarth_exit::failure::{
 };
 use aryavarth_exit::logical_backup;
 use aryavarth_os::crashes::log_crashes;
-use aryavarth_os::logging;
 use aryavarth_os::panics::end_process_on_panic;
 use aryavarth_os::signals::{self, Signal};
+use aryavarth_os::{heap, logging, process};
 use aryavarth_server::{Error, Running, Server, start_node};
 use aryavarth_settings::{
     Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
@@ -95,6 +95,7 @@ fn serve(
     start: Start,
     announce: impl FnOnce(&Running),
 ) -> Result<()> {
+    heap::limit_free_memory(process::usable_memory());
     logical_backup::refuse(&config.dir)?;
     let format = config.log_format;
     if let Some(path) = &config.logfile {
