@@ -47,7 +47,10 @@ impl ShardData for EngineStore {
         let split_off = self.split_off(shard)?;
         let (keys, sections) =
             (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
-        let scan = Some(self.begin_shard_scan(shard, sections, Sequence(u64::MAX))?);
+        // Records written after this call reach the follower as entries. The scan would find them
+        // again whenever compaction moves them.
+        let older_than = Sequence(self.store.last_version().0 + 1);
+        let scan = Some(self.begin_shard_scan(shard, sections, older_than)?);
         Ok(Box::new(Export { from: self.clone(), shard, keys, scan }))
     }
 

@@ -97,6 +97,23 @@ fn empty_chunks_are_sent_while_no_record_is_found() {
 }
 
 #[test]
+fn a_snapshot_omits_later_records_that_compaction_has_moved() {
+    let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+    let store = KvStore::open_with("/store", options).unwrap();
+    let data = EngineStore::new(store.clone(), Arc::new(|_| SHARD));
+    store.set("earlier", "x").unwrap();
+    let chunks = data.export(SHARD).unwrap();
+    for number in 0..100 {
+        store.set(format!("later {number}"), "x").unwrap();
+        store.set("replaced", [7; 500]).unwrap();
+    }
+    assert!(store.compact().unwrap().segments > 0);
+    // Only now, as a new replica would keep these segments from compaction.
+    data.log(SHARD).unwrap();
+    assert_eq!(chunks.map(|chunk| chunk.unwrap().len()).sum::<usize>(), 1);
+}
+
+#[test]
 fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
     let store = open();
     let data = EngineStore::new(store.clone(), Arc::new(|_| SHARD));
