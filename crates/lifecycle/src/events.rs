@@ -79,7 +79,7 @@ pub static EVENTS: &[Event] = &[
     event("roll-back-to-time", &["backup-to=yes"], backups::roll_back_to_time),
     event("restore-continuous", &["backup-to=yes"], backups::restore_continuous),
     event("lose-disk", &["backup-to=yes"], backups::lose_disk),
-    event("compress", &["topology=single", "memory-budget=tiny"], memory::compress),
+    event("compress", &["memory-budget=tiny"], memory::compress),
     event("churn", &["maxmemory!=none"], memory::churn),
     event("fit-limit", &["maxmemory!=none"], memory::fit_limit).without_filters(),
     event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).without_filters(),

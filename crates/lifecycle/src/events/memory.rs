@@ -18,9 +18,15 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     let set = |at| format!("SET session{at} {}", session(at).collect::<String>());
     world.write(&(0..560).map(set).collect::<Vec<_>>())?;
     world.write(lines)?;
+    // Compaction leaves a segment alone while a Raft log has entries in it.
+    let is_cluster = world.configuration.has("topology!=single");
+    if is_cluster {
+        world.site.configure("CONFIG SET raft-log-keep 0")?;
+    }
     eventually("a segment to be compressed", || {
         Ok(info(world.site.port(), "aryavarth_compressed_bytes")? != "0")
-    })
+    })?;
+    if is_cluster { world.site.configure("CONFIG SET raft-log-keep 10000") } else { Ok(()) }
 }
 
 /// Writes twice the limit, but deletes it as it goes: nothing may be evicted or refused.
