@@ -3,9 +3,11 @@
 from html import escape
 
 WIDTH, HEIGHT = 800, 130
-LEFT, RIGHT, GAP = 80, 20, 45
+LEFT, RIGHT, GAP = 80, 40, 45
 # Room for the names of events.
-TOP = 130
+TOP = 160
+# The least distance between two names.
+LINE = 13
 COLORS = ["#1f6fb2", "#c8551b", "#2b8a3e"]
 
 
@@ -22,9 +24,12 @@ def draw(samples, charts, events):
         return LEFT + WIDTH * seconds / end
 
     parts = ['<rect width="100%" height="100%" fill="white"/>']
+    free = 0
     for seconds, name in events:
-        parts.append(f'<path d="M{x(seconds):.0f} {TOP}V{bottom}" stroke="#bbb" stroke-dasharray="3"/>')
-        parts.append(text(0, 0, name, f'transform="translate({x(seconds):.0f} {TOP - 22}) rotate(-90)" fill="#666"'))
+        place = max(x(seconds), free)
+        free = place + LINE
+        parts.append(f'<path d="M{place:.0f} {TOP - 20}L{x(seconds):.0f} {TOP}V{bottom}" fill="none" stroke="#bbb" stroke-dasharray="3"/>')
+        parts.append(text(0, 0, name, f'transform="translate({place:.0f} {TOP - 22}) rotate(-90)" fill="#666"'))
     for number, columns in enumerate(charts):
         top = TOP + number * (HEIGHT + GAP)
         highest = max(sample[column] for sample in samples for column in columns) or 1

@@ -4,6 +4,7 @@
 import argparse
 import contextlib
 import csv
+import json
 import shlex
 import shutil
 import signal
@@ -21,6 +22,8 @@ CHARTS = [["requests_per_second"], ["p99_ms"], ["memory_mb", "heap_mb"], ["disk_
 COLUMNS = ["seconds", "work", *(column for chart in CHARTS for column in chart), "errors", "missing", "oom_kills"]
 # For one step: a fill, a start, a backup, or catching up.
 TIMEOUT = 4 * 3600
+# A follower that lacks fewer entries has caught up.
+MAX_LAG = 100
 
 
 class Run:
@@ -39,7 +42,9 @@ class Run:
         return round(time.monotonic() - self.start, 1)
 
     def note(self, event, detail=""):
-        self.events.append((self.seconds(), event))
+        # Only the first start of the mixed load is an event.
+        if event != "soak" or all(name != event for _, name in self.events):
+            self.events.append((self.seconds(), event))
         print(f"{self.seconds():8.1f} s  {event}{detail and ': '}{detail}", flush=True)
 
     def spawn(self, node, arguments=()):
@@ -153,22 +158,24 @@ def found_replicated_server(run):
     processes = [node.process for node in run.nodes]
     wait_for("a new cluster", lambda: run.command_line(run.nodes[0], "cluster", "init").wait() == 0, *processes)
     for node in run.nodes:
-        await_catching_up(run, node)
+        await_health(run, node)
     # Otherwise the cluster chooses a leader a little later, which closes all connections.
     wait_for("a fixed leader", lambda: run.command_line(run.nodes[0], "cluster", "transfer", 1).wait() == 0, *processes)
-
-    def is_stable():
-        status = run.command_line(run.nodes[0], "--json", "cluster", "status")
-        return status.wait() == 0 and '"moves":0' in status.log.read_text()
-
-    wait_for("a stable cluster", is_stable, *processes)
+    await_health(run, run.nodes[0])
 
 
-def await_catching_up(run, node):
-    """Waits until the copy of a node has a key that is written now."""
-    mark = str(time.monotonic_ns())
-    wait_for("a write", lambda: leader_of(run).ask(f"SET mark {mark}"))
-    wait_for("a node catches up", lambda: node.ask("READONLY", "GET mark") == mark, node.process, timeout=TIMEOUT)
+def await_health(run, node):
+    """Waits until no replica moves or lags. A read cannot show a lag, as a node that lags forwards it to the leader."""
+
+    def is_healthy():
+        time.sleep(1)
+        status = run.command_line(node, "--json", "cluster", "status")
+        if status.wait():
+            return False
+        cluster = json.loads(status.log.read_text())
+        return cluster["moves"] == 0 and all(lag < MAX_LAG for shard in cluster["shards"] for lag in shard["lag"].values())
+
+    wait_for("a healthy cluster", is_healthy, node.process, timeout=TIMEOUT)
 
 
 def operate(run, start):
@@ -197,7 +204,7 @@ def operate(run, start):
     began = time.monotonic()
     run.note("follower starts")
     run.spawn(follower, arguments)
-    await_catching_up(run, follower)
+    await_health(run, follower)
     run.note("follower caught up", f"{time.monotonic() - began:.1f} s")
     return follower
 

@@ -68,7 +68,7 @@ def server(command, directory):
 
 
 def instructions(program, commands):
-    """For each command, the instructions of a request: of the thread that has the most, which is the worker."""
+    """For each command, the worker's instructions per request."""
     with tempfile.TemporaryDirectory() as directory:
         valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={directory}/out"]
         counted = [*WITHOUT_PRCTL, *valgrind, *WITHOUT_SLOW_COMMANDS, program, "--io-threads", "1"]
@@ -80,7 +80,9 @@ def instructions(program, commands):
                 subprocess.run(["callgrind_control", "--dump", str(process.pid)], check=True, capture_output=True)
                 counts = []
                 for path in Path(directory).glob("out.*"):
-                    lines = path.read_text(errors="replace").splitlines()
+                    text = path.read_text(errors="replace")
+                    # Compaction may have more instructions than the worker.
+                    lines = text.splitlines() if "Worker::round" in text else []
                     counts += [int(line.split()[1]) for line in lines if line.startswith("totals:")]
                     path.unlink()
                 yield max(counts) / REQUESTS
