@@ -21,6 +21,7 @@ lifecycle() {
     run_lifecycle --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
     run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
+    run_lifecycle --event compress,kill,backup-server,be-followed,export-rdb --seeds 0..2 --length 4 --jobs 2
     run_lifecycle --replay crates/lifecycle/scripts/*.txt
     run_lifecycle --event be-resumed --setting topology=replicated,changes-keep=yes --seeds 0..2 --length 1 --jobs 2
 }
