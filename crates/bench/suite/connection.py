@@ -1,12 +1,8 @@
-"""A connection to either server, which sends loads without parsing their replies."""
+"""A connection to any server, which sends loads without parsing their replies."""
 
-import sys
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
-import resp  # noqa: E402
-from processes import Failed  # noqa: E402
-from resp import request  # noqa: E402
+import resp
+from processes import Failed
+from resp import request
 
 
 def fail(text):

@@ -19,8 +19,8 @@ import threading
 import time
 from pathlib import Path
 
-from connection import Connection, Failed, fail, request
-from processes import Process, free_port, wait_for
+from suite.connection import Connection, Failed, fail, request
+from processes import Process, free_port, wait_for  # `suite` adds its folder to the path
 
 REQUESTS = 16_000
 TIMED_REQUESTS, ROUNDS = 100_000, 51

@@ -1,0 +1,76 @@
+"""What Linux reports about the machine and its processes."""
+
+import os
+import platform
+import re
+import subprocess
+import time
+from pathlib import Path
+
+from container import field
+
+TICKS = os.sysconf("SC_CLK_TCK")
+
+
+def describe(directory):
+    """Takes two seconds, in which this run does nothing else."""
+    os.sync()
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return {
+        "cpu": model[1] if model else platform.machine(),
+        "cores": len(os.sched_getaffinity(0)),
+        "memory_gb": round(field("/proc/meminfo", "MemTotal") / 2**20),
+        "file_system": file_system(directory),
+        "busy_percent": busy_percent(),
+        "syncs_per_second": syncs_per_second(directory),
+    }
+
+
+def file_system(path):
+    return subprocess.check_output(["df", "--output=fstype", path], text=True).split()[-1]
+
+
+def busy_percent():
+    def ticks():
+        user, nice, system, idle, waiting = map(int, Path("/proc/stat").read_text().split()[1:6])
+        return user + nice + system, idle + waiting
+
+    before = ticks()
+    time.sleep(1)
+    busy, idle = (new - old for new, old in zip(ticks(), before))
+    return round(100 * busy / max(busy + idle, 1))
+
+
+def syncs_per_second(directory):
+    """Of appends of 4 KiB."""
+    path, count, start = directory / "syncs", 0, time.monotonic()
+    with open(path, "wb", buffering=0) as file:
+        while (seconds := time.monotonic() - start) < 1:
+            file.write(b"x" * 4096)
+            os.fdatasync(file.fileno())
+            count += 1
+    path.unlink()
+    return round(count / seconds)
+
+
+def cpu_seconds(process):
+    """Of all threads, and of the children that have ended."""
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[11:15])) / TICKS
+
+
+def anonymous_bytes(process):
+    """The memory that the kernel cannot take back."""
+    return field(f"/proc/{process.pid}/status", "RssAnon") * 1024
+
+
+def cached_bytes(directory):
+    """The part of the files that is in the page cache."""
+    files = [path for path in directory.rglob("*") if path.is_file()]
+    # It fails for a file that compaction has just removed, and still prints the others.
+    sizes = subprocess.run(["fincore", "--bytes", "--noheadings", "--output=RES", *files], capture_output=True)
+    return sum(map(int, sizes.stdout.split()))
+
+
+def disk_bytes(directory):
+    return int(subprocess.run(["du", "--summarize", "--block-size=1", directory], capture_output=True).stdout.split()[0])

@@ -1,0 +1,148 @@
+"""Writes the stored results into the pages, between `<!-- NAME -->` and `<!-- /NAME -->`."""
+
+import re
+import textwrap
+
+from . import chart
+from .connection import fail
+from .figures import amount, factor, names, ratio, spread
+
+PAGE, README, PLOT = "docs/benchmarks.md", "README.md", "docs/images/benchmarks.svg"
+# The parts in the plot, and their headings there.
+PLOTTED = {
+    "defaults": "All with their defaults: only Aryavarth syncs",
+    "synced": "All sync each write",
+    "types": "Data types, 50 clients, pipelines of 16: none syncs each write",
+    "memory": "Memory and restart",
+    "cluster": "Three nodes beside etcd: all sync on a majority",
+    "embedded": "The library: only the rows “synced” sync",
+}
+# The front page: the durability, the part, the row, and the label if it is not that of the row.
+DEFAULT, SYNCED, EVERYSEC = "defaults: only Aryavarth syncs", "all sync each write", "`everysec`†"
+FRONT = [
+    (DEFAULT, "defaults", "get-50", None),
+    (DEFAULT, "defaults", "set-50", None),
+    (DEFAULT, "defaults", "set-1", None),
+    (SYNCED, "synced", "set-50", None),
+    (SYNCED, "synced", "set-pipelined", None),
+    (EVERYSEC, "types", "hset", "`HSET`, 50 clients, pipelines of 16"),
+    (EVERYSEC, "types", "zadd", "`ZADD`, 50 clients, pipelines of 16"),
+    (EVERYSEC, "memory", "heap", None),
+    (EVERYSEC, "memory", "cached", None),
+    (EVERYSEC, "memory", "killed", "start after `kill -9`"),
+]
+
+
+def grid(header, rows, left):
+    """The first `left` columns are text."""
+    rule = "|" + "---|" * left + "--:|" * (len(header) - left)
+    return "\n".join(["| " + " | ".join(header) + " |", rule, *("| " + " | ".join(row) + " |" for row in rows)])
+
+
+def paragraph(text):
+    return textwrap.fill(text, 140, break_on_hyphens=False, break_long_words=False)
+
+
+def ratio_cell(found):
+    if not found:
+        return "–"
+    text = "≈ " * (not found.is_certain) + factor(found.value).replace("<", "&lt;")
+    return f"**{text}**" if round(found.value, 2) < 1 else text
+
+
+def origin(part):
+    run, machine = part["run"], part["run"]["machine"]
+    busy = f" **Other work used {machine['busy_percent']} % of the CPUs.**" * (machine["busy_percent"] > 10)
+    return (
+        f"Commit `{run['commit']}`, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {machine['cpu']}, "
+        f"{machine['memory_gb']} GB, {machine['file_system']} with {machine['syncs_per_second']:,} syncs a second.{busy}"
+    )
+
+
+def table(part):
+    everyone = [it["name"] for it in part["contestants"]]
+    peers = names(part, ours=False)
+    ours = names(part, ours=True) if peers else []
+    # Beside a peer without a memory limit, the best peer would hide the comparison under the same limit.
+    each_peer = part["run"]["part"] == "limited"
+    ratios = [(name, peer) for name in ours for peer in (peers if each_peer else [None])]
+    titles = [f"ratio to {peer}" if peer else "ratio" + name.removeprefix("Aryavarth") for name, peer in ratios]
+
+    def cell(row, name):
+        return f"{amount(row, name)} ±{spread(row, name):.0f}%".replace(" ", "\u00a0", 1) if name in row["runs"] else "–"
+
+    rows = [
+        [row["label"], *(cell(row, name) for name in everyone), *(ratio_cell(ratio(part, row, *it)) for it in ratios)]
+        for row in part["rows"].values()
+    ]
+    settings = {}
+    for it in part["contestants"]:
+        settings.setdefault((it["durability"], it["memory"]), []).append(it["name"])
+    legend = grid(["", "durability", "memory"], [["; ".join(who), *setting] for setting, who in settings.items()], 3)
+    versions = ", ".join(part["versions"]) + ". " if part["versions"] else ""
+    return "\n\n".join([grid(["", *everyone, *titles], rows, 1), legend, paragraph(f"{part['setup']} {versions}{origin(part)}")])
+
+
+def swap(part):
+    """The sentence for a reader who replaces a default Redis."""
+
+    def times(name):
+        many, one = (factor(ratio(part, part["rows"][key], name, "Redis 8.8").value) for key in ("set-50", "set-1"))
+        return f"{many} times the writes of a default Redis with 50 clients, and {one} times with one client"
+
+    return paragraph(f"**With its default, Aryavarth does {times('Aryavarth')}.** With `everysec`, it does {times('Aryavarth, everysec')}.")
+
+
+def front(results):
+    """The block of README.md."""
+    if not all(name in results for name in PLOTTED):
+        return None
+    columns = [it["name"] for it in results["synced"]["contestants"]]
+    rows = []
+    for durability, name, key, label in FRONT:
+        part, row = results[name], results[name]["rows"][key]
+        cells = [amount(row, column) for column in columns]
+        rows.append([label or row["label"], durability, *cells, ratio_cell(ratio(part, row, columns[0]))])
+
+    def times(name, key, contestant):
+        return factor(ratio(results[name], results[name]["rows"][key], contestant).value)
+
+    relaxed, replicated = "Aryavarth, everysec", "Aryavarth, replicated"
+    runs = [results[name]["run"] for name in PLOTTED]
+    commits, dates, counts = (", ".join(sorted({str(run[key]) for run in runs})) for key in ("commit", "date", "runs"))
+    notes = (
+        "The ratio is to the best peer of the row. **Bold** rows are lost; with ≈, the runs overlap. † Kvrocks does not sync. "
+        f"No server has a memory limit. The last three rows have {results['memory']['setup']} "
+        f"Medians of {counts} runs on {runs[0]['machine']['cores']} cores; commit `{commits}`, {dates}."
+    )
+    facts = [
+        f"With `appendfsync everysec`, the two ratios of `SET` beside the defaults become {times('defaults', 'set-50', relaxed)} "
+        f"and {times('defaults', 'set-1', relaxed)}. A power cut then loses about a second of writes.",
+        f"Three replicated nodes do {times('cluster', 'puts-64', replicated)} times the synced writes of etcd 3.4 and "
+        f"{times('cluster', 'gets-64', replicated)} times its reads, with 64 connections.",
+        f"Beside the best of RocksDB, LMDB, redb, fjall and SurrealKV, the library has the ratio {times('embedded', 'get-1', 'Aryavarth')} "
+        f"for gets, {times('embedded', 'synced-32', 'Aryavarth')} for synced sets of 32 threads, and "
+        f"{times('embedded', 'busy-scan', 'Aryavarth, ordered')} for scans beside a writer.",
+    ]
+    bullets = "\n".join("- " + paragraph(fact).replace("\n", "\n  ") for fact in facts)
+    return "\n\n".join([grid(["", "durability", *columns, "ratio"], rows, 2), paragraph(notes), bullets])
+
+
+def replaced(path, text, name, content):
+    block = re.compile(rf"<!-- {name} -->\n.*?<!-- /{name} -->", re.DOTALL)
+    if not block.search(text):
+        fail(f"{path} lacks the lines <!-- {name} --> and <!-- /{name} -->")
+    return block.sub(lambda _: f"<!-- {name} -->\n\n{content}\n\n<!-- /{name} -->", text)
+
+
+def files(root, results):
+    """Yields each path with the text that it should have. A block without results stays unchanged."""
+    page = (root / PAGE).read_text()
+    for name, part in results.items():
+        page = replaced(PAGE, page, name, f"{swap(part)}\n\n{table(part)}" if name == "defaults" else table(part))
+    if groups := [(heading, results[name]) for name, heading in PLOTTED.items() if name in results]:
+        yield root / PLOT, chart.draw(groups)
+        page = replaced(PAGE, page, "plot", "![The ratio to the best peer in each row of the tables below](images/benchmarks.svg)")
+    yield root / PAGE, page
+    if block := front(results):
+        yield root / README, replaced(README, (root / README).read_text(), "measured", block)
