@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  file, environment, flags ─▶ Config ─┬─▶ log, signals ─▶ start_node ─▶ wait for a signal or SHUTDOWN
+//!                                      ├─ --check-config ─▶ exit
 //!                                      └─ --check-health ─▶ ask the server that runs with these settings
 //! ```
 
@@ -82,10 +83,11 @@ fn run(arguments: ServerArguments) -> Result<()> {
         sources.remove_requests();
     }
     let config = Config::load(&sources).map_err(|error| failure(error.into()))?;
-    if arguments.task == Task::CheckHealth {
-        return check_health(&config);
+    match arguments.task {
+        Task::Serve => serve(config, &sources, arguments.start, |_| {}),
+        Task::CheckHealth => check_health(&config),
+        Task::CheckConfig => Ok(()),
     }
-    serve(config, &sources, arguments.start, |_| {})
 }
 
 /// Runs the server until it is asked to end. Calls `announce` when it is ready.
@@ -256,7 +258,7 @@ fn greet(running: &Running) {
          {peers}  \
            directory   {}\n  \
            durability  {}\n  \
-           operators   {admin}\n  \
+           console     {admin}\n  \
            try         {}\n\
          Ctrl-C ends it.",
         config.dir.display(),

@@ -30,6 +30,8 @@ pub enum Task {
     Serve,
     /// Report the health of the running server with these settings.
     CheckHealth,
+    /// Report what is wrong with these settings.
+    CheckConfig,
 }
 
 /// The arguments of `aryavarth serve`.
@@ -83,7 +85,12 @@ impl Args for ServerArguments {
             .long("check-health")
             .action(ArgAction::SetTrue)
             .help("Check the health of the running server with these settings, and exit");
-        membership_arguments(command.args([file, check])).args(own_flags().map(argument))
+        let validate = Arg::new("check-config")
+            .long("check-config")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("check-health")
+            .help("Check the names, values and combinations of these settings, and exit");
+        membership_arguments(command.args([file, check, validate])).args(own_flags().map(argument))
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -139,6 +146,9 @@ impl FromArgMatches for ServerArguments {
         self.file = matches.get_one("config").cloned();
         if matches.get_flag("check-health") {
             self.task = Task::CheckHealth;
+        }
+        if matches.get_flag("check-config") {
+            self.task = Task::CheckConfig;
         }
         self.read_membership(matches)?;
         for flag in own_flags() {
@@ -205,8 +215,10 @@ impl ServerArguments {
     pub fn to_args(&self) -> Vec<OsString> {
         let mut args = Vec::new();
         args.extend(self.file.iter().map(|file| flag("config", file)));
-        if self.task == Task::CheckHealth {
-            args.push("--check-health".into());
+        match self.task {
+            Task::Serve => {}
+            Task::CheckHealth => args.push("--check-health".into()),
+            Task::CheckConfig => args.push("--check-config".into()),
         }
         if let Start::Found { shards, factor } = &self.start {
             args.push("--init".into());
@@ -256,6 +268,7 @@ mod tests {
     fn the_server_gets_the_arguments_of_the_command_line() {
         for line in [
             "--config a.toml --check-health",
+            "--check-config --maxmemory 1Gi",
             "--dir /data --durability os --slowlog-log-slower-than -1 --admin-address=",
             "--cluster --init",
             "--cluster=no --init --shards 4 --replication-factor 1",

@@ -52,6 +52,7 @@ macro_rules! settings {
                 bounds: bounds!($($least, $most)?),
                 reach: Reach::$reach,
                 shape: <$type as Kind>::SHAPE,
+                examples: <$type as Kind>::EXAMPLES,
                 choices: <$type as Kind>::CHOICES,
                 secrecy: <$type as Kind>::SECRECY,
                 bound: <$type as Kind>::bound,

@@ -147,7 +147,9 @@ fn take_option(
     let text = as_text(value).unwrap_or_else(|| "?".to_owned());
     let value = option.rule.parse(&text).map_err(|refusal| {
         let setting = Some(option.name.to_owned());
-        Problem { place, setting, what: refusal.for_client(), advice: None }
+        let advice =
+            (!option.default.is_empty()).then(|| format!("for example {}", option.default));
+        Problem { place, setting, what: refusal.for_client(), advice }
     })?;
     config.redis.set(option, value);
     Ok(())

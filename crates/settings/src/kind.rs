@@ -54,6 +54,8 @@ impl Written<'_> {
 pub trait Kind: Sized + Clone + PartialEq {
     /// The description in the documentation.
     const SHAPE: &'static str;
+    /// Values for errors. Without any, errors show the default.
+    const EXAMPLES: &'static [&'static str] = &[];
     /// The allowed words, if there are only a few.
     const CHOICES: &'static [&'static str] = &[];
     /// Whether the value may be shown.
@@ -185,6 +187,7 @@ pub fn is_url(text: &str) -> bool {
 
 impl Kind for PathBuf {
     const SHAPE: &'static str = "path";
+    const EXAMPLES: &'static [&'static str] = &["/var/lib/aryavarth"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<PathBuf, Refusal> {
         if is_url(text) {
@@ -200,6 +203,7 @@ impl Kind for PathBuf {
 
 impl Kind for Option<PathBuf> {
     const SHAPE: &'static str = "path, or empty";
+    const EXAMPLES: &'static [&'static str] = &["/etc/aryavarth/file"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<PathBuf>, Refusal> {
         if text.is_empty() { Ok(None) } else { <PathBuf as Kind>::parse(text, None).map(Some) }
@@ -228,6 +232,7 @@ impl Kind for Option<SocketAddr> {
 
 impl Kind for Option<Address> {
     const SHAPE: &'static str = "host:port, or empty";
+    const EXAMPLES: &'static [&'static str] = &["10.0.0.1:6379", "kv.example.org:6379"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Address>, Refusal> {
         parse_unless_empty(text)
@@ -240,6 +245,7 @@ impl Kind for Option<Address> {
 
 impl Kind for Vec<Address> {
     const SHAPE: &'static str = "list of host:port, separated by commas or spaces";
+    const EXAMPLES: &'static [&'static str] = &["10.0.0.1:16379,10.0.0.2:16379"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<Address>, Refusal> {
         let refusal = |error: aryavarth_topology::Error| Refusal::other(error.to_string());
@@ -261,6 +267,7 @@ impl Kind for Vec<Address> {
 
 impl Kind for Option<Zone> {
     const SHAPE: &'static str = "1 to 64 letters, digits, dots, dashes and underscores, or empty";
+    const EXAMPLES: &'static [&'static str] = &["eu-west-1a"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Zone>, Refusal> {
         parse_unless_empty(text)

@@ -29,9 +29,10 @@ An unknown name is an error. This includes environment variables that begin with
 command line (`ARYAVARTH_ADDR`, `ARYAVARTH_USER`, `ARYAVARTH_PASSWORD`, `ARYAVARTH_FROM_PASSWORD`), and those that
 Kubernetes sets for a service with the name `aryavarth` (`ARYAVARTH_SERVICE_HOST` and similar ones).
 A [protection that a variable asks for](security.md#requested-protections) is in force, or the start fails.
+`aryavarth serve --check-config` reports wrong names, values and combinations, and starts no server.
 
-* **Sizes** are written as in Redis: the units `kb`, `mb` and `gb` are powers of 1024 (as are `KiB`, `MiB` and `GiB`),
-  the units `k`, `m` and `g` are powers of 1000, and a number without a unit is in bytes.
+* **Sizes** are written as in Redis: the units `kb`, `mb`, `gb` and `tb` are powers of 1024 (as are `KiB` to `TiB`, and
+  `Ki` to `Ti` of Kubernetes), the units `k`, `m`, `g` and `t` are powers of 1000, and a number without a unit is in bytes.
 * **Times** of settings that exist in Redis are numbers without a unit. All other times have a unit: `500ms`, `10s`, `5m`,
   `1h`, `1d`.
 * **Paths** are relative to the directory in which the server was started.

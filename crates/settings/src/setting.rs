@@ -93,6 +93,7 @@ pub struct Setting {
     pub reach: Reach,
     pub secrecy: Secrecy,
     pub(super) shape: &'static str,
+    pub(super) examples: &'static [&'static str],
     pub(super) choices: &'static [&'static str],
     pub(super) bound: fn(i64) -> String,
     pub(super) parse: TakeText,
@@ -146,6 +147,17 @@ impl Setting {
         }
     }
 
+    /// Values that this setting accepts. Empty if the text of the allowed values has some.
+    pub(super) fn examples(&self) -> Vec<String> {
+        let fits = |text: &&str| (self.parse)(&mut Config::default(), text, self.bounds).is_ok();
+        let mut examples: Vec<String> =
+            self.examples.iter().copied().filter(fits).map(str::to_owned).collect();
+        if examples.is_empty() && self.choices.is_empty() && !self.shape.contains("such as") {
+            examples.extend(Some(self.default_word()).filter(|word| !word.is_empty()));
+        }
+        examples
+    }
+
     /// The problem of a refused value. `shown` is the value, if it is text.
     pub(super) fn problem(&self, place: Place, shown: Option<&str>, refusal: &Refusal) -> Problem {
         let said = refusal.for_operator();
@@ -156,7 +168,15 @@ impl Setting {
             (Some(shown), Secrecy::Plain, _) => format!("`{}` is {said}", short(shown)),
             _ => said,
         };
-        let advice = Some(format!("allowed: {}", self.allowed()));
+        let examples = match refusal {
+            // The allowed values or their bounds are examples already.
+            Refusal::NotOneOf(_) | Refusal::NotYesOrNo | Refusal::OutOfBounds { .. } => Vec::new(),
+            _ => self.examples(),
+        };
+        let advice = Some(match examples[..] {
+            [] => format!("allowed: {}", self.allowed()),
+            _ => format!("allowed: {}; for example {}", self.allowed(), examples.join(", ")),
+        });
         Problem { place, setting: Some(self.name.to_owned()), what, advice }
     }
 }

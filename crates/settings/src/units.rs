@@ -6,8 +6,8 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 /// Units of sizes, in bytes. As in Redis, those with a `b` are powers of 1024, those without are
-/// powers of 1000. Those with an `i` are powers of 1024, too.
-const SIZES: [(&str, u64); 11] = [
+/// powers of 1000. Those with an `i` are powers of 1024, too; Kubernetes writes them as `Gi`.
+const SIZES: [(&str, u64); 18] = [
     ("gb", 1 << 30),
     ("mb", 1 << 20),
     ("kb", 1 << 10),
@@ -19,6 +19,13 @@ const SIZES: [(&str, u64); 11] = [
     ("kib", 1 << 10),
     ("mib", 1 << 20),
     ("gib", 1 << 30),
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("t", 1_000_000_000_000),
+    ("tb", 1 << 40),
+    ("tib", 1 << 40),
+    ("ti", 1 << 40),
 ];
 
 /// Units of time in milliseconds, longest first.
@@ -88,10 +95,14 @@ mod tests {
             ("1g", 1_000_000_000),
             ("1gb", 1 << 30),
             ("1GiB", 1 << 30),
+            ("64Ki", 65_536),
+            ("512Mi", 512 << 20),
+            ("1Gi", 1 << 30),
+            ("2Ti", 2 << 40),
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for wrong in ["", "mb", "-1", "+1", "1.5mb", "1 mb", "5%", "1tb", "99999999999999999999"] {
+        for wrong in ["", "mb", "-1", "+1", "1.5mb", "1 mb", "5%", "1pb", "99999999999999999999"] {
             assert_eq!(parse_size(wrong), None, "{wrong}");
         }
         assert_eq!(parse_size("99999999999gb"), None);

@@ -135,7 +135,7 @@ fn all_errors_are_reported_at_once_with_their_places() {
             "a.toml:2:14: maxclients: `0` is out of bounds; allowed: whole number (clients), 1 to 1000000",
             "a.toml:3:1: no setting is called `prot`; did you mean `port`?",
             "a.toml:5:12: timeout: `5m`: a string is not allowed here; allowed: whole number \
-             (seconds), 0 to 2147483647",
+             (seconds), 0 to 2147483647; for example 0",
             "a.toml:6:18: protected-mode: `maybe` is neither yes nor no; allowed: yes or no; true or \
              false in the file",
             "ARYAVARTH_MAXCLIENT: no setting is called `MAXCLIENT`; did you mean \
@@ -197,7 +197,11 @@ fn values_that_mean_nothing_are_refused() {
             "out of bounds; allowed: time, such as 500ms, 10s or 5m, 0s to 1d",
         ),
         ("segment-size = \"1gb\"", "`1gb` is out of bounds; allowed: size, 4kb to 128mb"),
-        ("segment-size = \"big\"", "`big` is not a size"),
+        (
+            "segment-size = \"big\"",
+            "`big` is not a size; allowed: size, 4kb to 128mb; for example 65536, 64kb, 16mb",
+        ),
+        ("maxmemory = \"1.5Gi\"", "allowed: size; for example 65536, 64kb, 16mb, 512Mi, 1gb"),
         ("segment-size = -1", "`-1` is out of bounds"),
         ("maxmemory-clients = \"101%\"", "`101%` is not a size"),
         ("admin-address = \"localhost\"", "not an address and a port"),

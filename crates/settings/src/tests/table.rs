@@ -144,3 +144,12 @@ fn flags_say_what_they_are() {
     assert_eq!(find("requirepass").unwrap().default, "");
     assert!(find("user").is_none());
 }
+
+#[test]
+fn the_error_of_each_setting_shows_a_value() {
+    for setting in SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly) {
+        let is_any_text = setting.shape == <String as Kind>::SHAPE;
+        let is_in_shape = !setting.choices.is_empty() || setting.shape.contains("such as");
+        assert!(is_any_text || is_in_shape || !setting.examples().is_empty(), "{}", setting.name);
+    }
+}

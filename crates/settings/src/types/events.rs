@@ -79,6 +79,7 @@ impl KeyEvents {
 
 impl Kind for KeyEvents {
     const SHAPE: &'static str = "letters of Ag$lshzxeKEtmdn, or empty";
+    const EXAMPLES: &'static [&'static str] = &["KEA", "Ex"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<KeyEvents, Refusal> {
         let mut events = KeyEvents::NONE;

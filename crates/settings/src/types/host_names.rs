@@ -16,6 +16,7 @@ impl HostName {
 
 impl Kind for Vec<HostName> {
     const SHAPE: &'static str = "host names separated by spaces, or empty";
+    const EXAMPLES: &'static [&'static str] = &["kv.example.org"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<HostName>, Refusal> {
         each(text, |name| {

@@ -22,6 +22,7 @@ impl Bytes {
 
 impl Kind for Bytes {
     const SHAPE: &'static str = "size";
+    const EXAMPLES: &'static [&'static str] = &["65536", "64kb", "16mb", "512Mi", "1gb"];
 
     fn parse(text: &str, bounds: Option<Bounds>) -> Result<Bytes, Refusal> {
         let bytes = parse_size(text).ok_or(Refusal::NotMemory)?;
@@ -72,6 +73,7 @@ impl Share {
 
 impl Kind for Share {
     const SHAPE: &'static str = "size, or percentage of `maxmemory` such as 5%";
+    const EXAMPLES: &'static [&'static str] = Bytes::EXAMPLES;
 
     fn parse(text: &str, bounds: Option<Bounds>) -> Result<Share, Refusal> {
         let Some(number) = text.strip_suffix('%') else {
@@ -207,6 +209,7 @@ impl FileMode {
 
 impl Kind for FileMode {
     const SHAPE: &'static str = "octal number from 0 to 777";
+    const EXAMPLES: &'static [&'static str] = &["700"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<FileMode, Refusal> {
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);

@@ -25,6 +25,7 @@ impl SavePoints {
 
 impl Kind for SavePoints {
     const SHAPE: &'static str = "any number of SECONDS CHANGES";
+    const EXAMPLES: &'static [&'static str] = &["3600 1 300 100"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<SavePoints, Refusal> {
         let number = |word: &str| u64::try_from(word.parse::<i64>().ok()?).ok();

@@ -30,6 +30,7 @@ impl Display for Source {
 
 impl Kind for Option<Source> {
     const SHAPE: &'static str = "HOST PORT, or empty";
+    const EXAMPLES: &'static [&'static str] = &["10.0.0.1 6379"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Source>, Refusal> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
