@@ -87,7 +87,7 @@ pub enum NodeError {
     /// The node has a list of all nodes, and none of them has admitted it.
     #[error(
         "this node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, run \
-         `aryavarth cluster init` once"
+         `aryavarth cluster init` once. If a cluster exists, ask one of its members for `cluster status`"
     )]
     AwaitsInit,
     /// The operating system refused something.

@@ -51,6 +51,7 @@ pub use backup::store_backup::NotWhole;
 pub use clustered::{Clustered, Standings};
 pub use data_dir::DataDir;
 pub use error::NodeError;
+pub use health::assessment::LOST_MAJORITY_ADVICE;
 pub use health::local::LocalHealth;
 pub use host::{Host, Later};
 pub use member::Member;

@@ -29,6 +29,10 @@ const ELECTION: Timeout = Timeout::from_secs(2);
 /// Up to this many shards or links are listed.
 const MAX_NAMED: usize = 8;
 
+/// What to do about shards without a majority. Only the operator knows whether the data still exists.
+pub const LOST_MAJORITY_ADVICE: &str = "if the data of the missing nodes is lost, run `aryavarth \
+    cluster recover` on a survivor (docs/recovery.md); otherwise start them with their data";
+
 /// The input of the assessment.
 pub(crate) struct Evidence<'n> {
     pub topology: &'n Topology,
@@ -173,8 +177,7 @@ impl Evidence<'_> {
         let mut problems = Vec::new();
         if !stopped.is_empty() {
             let what = format!("{} down: a majority of the copies is missing", all(&stopped));
-            let action = "start the missing nodes; if they are lost for good, run `aryavarth cluster recover`";
-            problems.push(Problem { what, action: Some(action.to_owned()) });
+            problems.push(Problem { what, action: Some(LOST_MAJORITY_ADVICE.to_owned()) });
         }
         if !leaderless.is_empty() {
             let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();
@@ -231,6 +234,10 @@ impl Evidence<'_> {
             Missing::Unreachable => (
                 format!("unreachable{since}, {copies} missing"),
                 match outages {
+                    _ if lacks_majority(outages) => {
+                        "if its data is lost, a restart does not help: `aryavarth cluster recover`"
+                            .to_owned()
+                    }
                     // Data that only lost nodes have cannot be restored.
                     [_, ..] => {
                         "start it again: shards are down because copies are missing".to_owned()
@@ -390,6 +397,10 @@ impl Evidence<'_> {
 
 const WANT_OF_NODES: &str = "add a node (`serve --join`), or reduce the number of copies (`aryavarth \
                              cluster replication-factor`)";
+
+pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
+    outages.iter().any(|outage| outage.reason == OutageReason::NoMajority)
+}
 
 /// Nodes whose loss would stop shards.
 fn risks(copies: &BTreeMap<ShardId, Copies>) -> Vec<Problem> {

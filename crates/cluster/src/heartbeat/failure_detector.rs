@@ -14,7 +14,7 @@ use aryavarth_replication::Timeout;
 use aryavarth_topology::{META_GROUP, Node, NodeId, NodeState, Reachability, ShardId, Topology};
 use tokio::time::Instant;
 
-use crate::health::assessment::{Evidence, leaders};
+use crate::health::assessment::{Evidence, lacks_majority, leaders};
 use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay, votes_in_meta};
 use crate::knowledge::{Knowledge, Known};
 use crate::meta_group::MetaGroup;
@@ -93,6 +93,11 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
 /// Publishes a summary.
 pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Summary) {
     if known.summary != summary {
+        let has_begun = lacks_majority(&summary.outages) && !lacks_majority(&known.summary.outages);
+        if has_begun && let Some(Problem { what, action: Some(action) }) = summary.problems.first()
+        {
+            tracing::warn!("{what}; {action}");
+        }
         known.summary = summary;
         knowledge.publish(known);
     }
@@ -149,7 +154,11 @@ fn cut_off(topology: &Topology) -> Summary {
     let outage = |shard: ShardId| ShardOutage { shard: shard.0, reason: OutageReason::NoMajority };
     let problem = Problem {
         what: "this node is cut off from the cluster: no voter of the meta group answers it".into(),
-        action: Some("check its network, and ask another node how the cluster is".into()),
+        action: Some(
+            "check its network, and ask another node how the cluster is; if most nodes have lost \
+             their data, run `aryavarth cluster recover`"
+                .into(),
+        ),
     };
     Summary {
         state: Condition::Down,

@@ -133,6 +133,16 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
 }
 
 #[test]
+fn each_advice_after_a_lost_majority_names_the_recovery() {
+    let mut seen = three();
+    seen.silent.extend([2, 3].map(|node| (NodeId(node), Duration::from_secs(12))));
+    let problems = seen.summary().problems;
+    let actions: Vec<String> = problems.into_iter().filter_map(|it| it.action).collect();
+    assert_eq!(actions.len(), 3, "{actions:?}");
+    assert!(actions.iter().all(|it| it.contains("`aryavarth cluster recover`")), "{actions:?}");
+}
+
+#[test]
 fn stopped_replicas_of_reachable_nodes_do_not_count() {
     let mut seen = three();
     let heartbeat = seen.heartbeats.get_mut(&NodeId(2)).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
-use aryavarth_cluster::{Clustered, NodeError};
+use aryavarth_cluster::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
 use aryavarth_data::Data;
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::META_GROUP;
@@ -130,6 +130,8 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
         .collect();
     let behind = cluster.member().map_or(0, |member| member.health.replicas_behind());
     let are_few = leaderless.len() <= MAX_NAMED;
+    let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
+    let advice = if has_majorities { String::new() } else { format!(": {LOST_MAJORITY_ADVICE}") };
     match leaderless.len() {
         0 if behind > 0 => Some(format!("{behind} replicas have yet to catch up")),
         0 => {
@@ -137,8 +139,8 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
             let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
             Some(format!("leader of shard {shard} unreachable from this node"))
         }
-        _ if are_few => Some(format!("no leader of shards {}", leaderless.join(" "))),
-        number => Some(format!("no leader of {number} shards")),
+        _ if are_few => Some(format!("no leader of shards {}{advice}", leaderless.join(" "))),
+        number => Some(format!("no leader of {number} shards{advice}")),
     }
 }
 

@@ -300,7 +300,7 @@ const HOMELESS: CommandError = CommandError::retry(
 /// The same, if it has a list of all nodes.
 const AWAITS_INIT: CommandError = CommandError::retry(
     "CLUSTERDOWN This node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, \
-     run `aryavarth cluster init` once",
+     run `aryavarth cluster init` once. If a cluster exists, ask one of its members for `cluster status`",
 );
 
 /// The cluster, unless this is a single server.
