@@ -169,5 +169,5 @@ Examples:
 pub const CLUSTER_START: &str = "\
 Examples:
   aryavarth cluster start --nodes 3 --dir /tmp/c
-  redis-cli -c -p 7001 set user:1 alice
+  aryavarth cli --addr 127.0.0.1:7001 set user:1 alice
   aryavarth cluster status --addr 127.0.0.1:7002";

@@ -10,4 +10,3 @@ pub mod exit;
 pub mod failure;
 pub mod logical_backup;
 mod permission;
-pub mod start;

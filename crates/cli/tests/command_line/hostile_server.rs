@@ -5,7 +5,6 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use aryavarth_resp::ReplyDecoder;
-use assert_cmd::Command;
 use predicates::str::contains;
 
 /// Runs `redis-cli` against a server that sends the same reply to each command. An inline command
@@ -27,7 +26,7 @@ fn fails_with(arguments: &str, reply: impl Fn(u16) -> String, message: &str) {
             });
         }
     });
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let mut command = crate::redis_cli();
     command.args(arguments.replace("PORT", &port.to_string()).split(' '));
     command.timeout(Duration::from_secs(30)).assert().code(1).stderr(contains(message));
 }

@@ -21,6 +21,7 @@ mod values;
 mod ways_out;
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
 use aryavarth_testkit::TestServer;
@@ -28,6 +29,13 @@ use assert_cmd::Command;
 use assert_cmd::assert::Assert;
 use serde_json::Value;
 use tempfile::TempDir;
+
+/// The program under the name `redis-cli`.
+fn redis_cli() -> Command {
+    let mut command = std::process::Command::new(program());
+    command.arg0("redis-cli");
+    Command::from_std(command)
+}
 
 /// A directory of its own for one test. The store is in `store`, which does not exist at first.
 struct Place {
@@ -96,9 +104,11 @@ impl Place {
 
 fn aryavarth() -> Command {
     let mut command = Command::from_std(std::process::Command::new(program()));
-    for name in ["DIR", "ADDR", "USER", "PASSWORD", "FROM_PASSWORD"] {
+    for name in ["ADDR", "USER", "PASSWORD", "FROM_PASSWORD"] {
         command.env_remove(format!("ARYAVARTH_{name}"));
     }
+    // Otherwise a Redis on this machine causes a warning.
+    command.env("ARYAVARTH_DIR", ".");
     command.timeout(std::time::Duration::from_secs(300));
     command
 }

@@ -29,10 +29,14 @@ fn run(script: &str) -> String {
     if script.contains("server.store") {
         crate::large_collections::create(&directory.path().join("server.store"));
     }
+    let links = tempfile::tempdir().unwrap();
+    for name in ["redis-cli", "valkey-cli"] {
+        std::os::unix::fs::symlink(crate::program(), links.path().join(name)).unwrap();
+    }
     let mut actual = String::new();
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("$ ") {
-            actual += &format!("{line}\n{}", shell(command, directory.path()));
+            actual += &format!("{line}\n{}", shell(command, directory.path(), links.path()));
         } else if line.is_empty() || line.starts_with('#') {
             actual += &format!("{line}\n");
         }
@@ -40,15 +44,16 @@ fn run(script: &str) -> String {
     actual
 }
 
-fn shell(command: &str, directory: &Path) -> String {
+fn shell(command: &str, directory: &Path, links: &Path) -> String {
     let programs = crate::program().parent().unwrap().display();
-    let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
+    let path = format!("{}:{programs}:{}", links.display(), std::env::var("PATH").unwrap());
     let output = Command::new("sh")
         .args(["-c", &format!("exec 2>&1; {command}")])
         .current_dir(directory)
         .env("PATH", path)
         .env("LC_ALL", "C")
-        .env_remove("ARYAVARTH_DIR")
+        // Otherwise a Redis on this machine causes a warning.
+        .env("ARYAVARTH_DIR", ".")
         .stdin(Stdio::null())
         .output()
         .unwrap();

@@ -236,7 +236,7 @@ fn append_only_files(mut from: Node, to: &Place) {
 
 fn rdb_file_of_client(from: Node, to: &Place) {
     fs::create_dir(to.store()).unwrap();
-    let mut client = assert_cmd::Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let mut client = crate::redis_cli();
     client.args(["-p", &from.port.to_string(), "--rdb"]).arg(to.path("store/dump.rdb"));
     client.assert().success();
 }

@@ -1,6 +1,7 @@
 //! A cluster that is started and created with the programs and options of Redis.
 
 use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use aryavarth_testkit::{Connection, Log, Process, free_port};
@@ -9,8 +10,7 @@ use aryavarth_testkit::{Connection, Log, Process, free_port};
 const HOST: &str = "127.0.70.1";
 
 fn redis_cli(words: &[&str]) -> (bool, String) {
-    let output = Command::new(crate::program().with_file_name("redis-cli")).args(words).output();
-    let output = output.unwrap();
+    let output = Command::new(crate::program()).arg0("redis-cli").args(words).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
@@ -22,7 +22,8 @@ fn redis_cli_creates_a_cluster_of_redis_servers() {
     let ports = std::iter::repeat_with(|| free_port(HOST)).filter(has_peer_port);
     let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
     for (directory, port) in directories.iter().zip(ports) {
-        let mut server = Command::new(env!("CARGO_BIN_EXE_redis-server"));
+        let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
+        server.arg0("redis-server");
         server.args(["--cluster-enabled", "yes", "--bind", HOST, "--port", &port.to_string()]);
         let log = Log(logs.path().join(port.to_string()));
         let mut node = Process::spawn(server.arg("--dir").arg(directory.path()), &log).unwrap();

@@ -357,10 +357,8 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let running: Vec<u16> =
         nodes.iter().filter(|node| !node.has_ended).map(|node| node.number).collect();
     let Some(first) = running.first().map(|number| port(arguments, *number)) else { return };
-    let (mode, what, follow) = match arguments.replicated {
-        true => (mode_option(arguments), "replicated server", ""),
-        false => (mode_option(arguments), "cluster", " -c"),
-    };
+    let mode = mode_option(arguments);
+    let what = if arguments.replicated { "replicated server" } else { "cluster" };
     let mut text = format!("\nA {what} of {} nodes is running:\n", running.len());
     for number in running {
         let client = port(arguments, number);
@@ -371,7 +369,7 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
         ));
     }
     text.push_str(&format!(
-        "Try:\n  redis-cli{follow} -p {first} set user:1 alice\n  aryavarth cluster status --addr 127.0.0.1:{first}\n"
+        "Try:\n  aryavarth cli --addr 127.0.0.1:{first} set user:1 alice\n  aryavarth cluster status --addr 127.0.0.1:{first}\n"
     ));
     let is_free = |number: &u16| !arguments.directory(directory, *number).exists();
     let next = (1..=Start::MAX_NODES).find(is_free).unwrap_or(Start::MAX_NODES + 1);

@@ -1,5 +1,0 @@
-//! `redis-cli`.
-
-fn main() -> std::process::ExitCode {
-    aryavarth_exit::start::start_as("redis-cli", "aryavarth")
-}

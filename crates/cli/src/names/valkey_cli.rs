@@ -1,5 +1,0 @@
-//! `valkey-cli`.
-
-fn main() -> std::process::ExitCode {
-    aryavarth_exit::start::start_as("valkey-cli", "aryavarth")
-}
