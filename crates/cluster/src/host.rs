@@ -47,6 +47,10 @@ pub trait Host: Send + Sync + 'static {
     /// A digest of the profile, for heartbeats; `None` if the server has ended.
     fn profile_digest(&self) -> Option<u64>;
 
+    /// The measurements and events from this second since 1970 on, for the console of another
+    /// node. `None` if the server records none.
+    fn measurements(&self, since: u64) -> Option<String>;
+
     /// Shuts down the process, which must not go on as this node.
     fn shutdown(&self, why: NodeError);
 

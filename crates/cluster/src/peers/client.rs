@@ -38,6 +38,19 @@ impl Peers {
         })
     }
 
+    /// What [`Host::measurements`](crate::Host::measurements) returns on another node.
+    pub async fn measurements(
+        &self,
+        node: NodeId,
+        since: u64,
+        within: Timeout,
+    ) -> Result<Option<String>, NodeError> {
+        match self.ask(node, &PeerRequest::Measurements(since), within).await? {
+            PeerResponse::Measurements(encoded) => Ok(encoded),
+            other => Err(other.refusal()),
+        }
+    }
+
     /// Sends bytes to a node, and waits for its answer.
     pub async fn pass_on(
         &self,

@@ -80,6 +80,8 @@ pub enum PeerRequest {
     Adopt(Vec<u8>),
     /// A step of the recovery of groups without a majority.
     Recovery(recovery::Request),
+    /// Asks for the measurements and events of the node's console, from this second since 1970 on.
+    Measurements(u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -95,6 +97,7 @@ pub enum PeerResponse {
     Waiting(WaitingNode),
     Profile(Profile),
     Survivor(Box<recovery::Survivor>),
+    Measurements(Option<String>),
     /// Refused for good.
     Refused(String),
     /// Not now, or not by this node. Retry.

@@ -163,6 +163,9 @@ impl Member {
             }
             PeerRequest::Waiting => Err(NodeError::Refused("this node has a cluster".to_owned())),
             PeerRequest::Profile => return PeerResponse::Profile(self.context.host.profile()),
+            PeerRequest::Measurements(since) => {
+                return PeerResponse::Measurements(self.context.host.measurements(since));
+            }
             PeerRequest::Health => return PeerResponse::Health(self.health.report()),
             PeerRequest::Progress(node) => {
                 return PeerResponse::Progress(self.rollback.progress_of(NodeId(node)));

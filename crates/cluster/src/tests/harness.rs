@@ -42,6 +42,10 @@ impl Host for FakeHost {
         None
     }
 
+    fn measurements(&self, _since: u64) -> Option<String> {
+        None
+    }
+
     fn renew(&self, _: ShardId) {}
 
     fn is_quiet(&self, _shard: ShardId) -> bool {

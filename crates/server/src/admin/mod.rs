@@ -89,6 +89,7 @@ impl ServerSlot {
 pub struct Admin {
     address: SocketAddr,
     slot: ServerSlot,
+    console: Arc<Console>,
     /// Dropping it stops the thread.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -138,11 +139,12 @@ impl Admin {
             .thread_name("aryavarth-admin")
             .build()
             .map_err(Error::io("start the admin endpoint"))?;
+        let served = Arc::clone(&console);
         let thread = std::thread::Builder::new()
             .name("aryavarth-admin".to_owned())
-            .spawn(move || runtime.block_on(run(listener, router, console, stopped)))
+            .spawn(move || runtime.block_on(run(listener, router, served, stopped)))
             .map_err(Error::io("start a thread"))?;
-        Ok(Admin { address, slot, stop: Some(stop), thread: Some(thread) })
+        Ok(Admin { address, slot, console, stop: Some(stop), thread: Some(thread) })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -151,7 +153,9 @@ impl Admin {
 
     /// Sets the server to report on.
     pub fn set_server(&self, server: &Arc<Server>) {
-        // It is set once.
+        let console = Arc::clone(&self.console);
+        // Both are set once.
+        let _ = server.instance.measurements.set(Box::new(move |since| console.encode(since)));
         let _ = self.slot.0.set(Arc::downgrade(server));
     }
 }

@@ -20,7 +20,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_backup::{Archive, Error, Result, Schedule, upkeep};
+use aryavarth_backup::{Archive, Error, History, Result, Schedule, upkeep};
 use aryavarth_cluster::clock;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::{Config, LiveConfig};
@@ -71,12 +71,19 @@ impl Destination {
     /// Starts the threads. They end with the server.
     pub fn start(self, server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
         self.server.get_or_init(|| Arc::downgrade(server));
-        let destination = Arc::new(self);
+        let destination = server.backups.destination.get_or_init(|| Arc::new(self));
         let spawn = |name: &str, run: fn(&Destination, &Server)| {
-            let (destination, server) = (Arc::clone(&destination), Arc::clone(server));
+            let (destination, server) = (Arc::clone(destination), Arc::clone(server));
             Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
         };
         Ok([spawn("aryavarth-backup", write_logs)?, spawn("aryavarth-full", write_fulls)?])
+    }
+
+    /// The id of this store's history, and all histories in the storage. Blocks.
+    pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
+        let server = self.server.get().and_then(Weak::upgrade);
+        let own = server.map(|server| history::current(&server.data)).transpose()?.flatten();
+        Ok((own, self.archive.histories()?))
     }
 }
 

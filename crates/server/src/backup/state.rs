@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
@@ -9,10 +10,14 @@ use aryavarth_settings::Config;
 use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
+use super::Destination;
+
 #[derive(Default)]
 pub(crate) struct BackupProgress {
     pub shards: Mutex<BTreeMap<ShardId, ShardProgress>>,
     pub failures: AtomicU64,
+    /// Set if the server writes backups.
+    pub destination: OnceLock<Arc<Destination>>,
     /// Why the last check of the full backups has failed.
     pub full_error: Mutex<Option<String>>,
 }

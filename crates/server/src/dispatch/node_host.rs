@@ -78,6 +78,10 @@ impl Host for ServerHost {
         self.0.upgrade().map(|server| compare::digest(&server.shared, &server.acl, &server.config))
     }
 
+    fn measurements(&self, since: u64) -> Option<String> {
+        self.0.upgrade()?.instance.measurements.get().map(|encode| encode(since))
+    }
+
     fn shutdown(&self, why: NodeError) {
         if let Some(server) = self.0.upgrade() {
             server.shutdown_because(why);

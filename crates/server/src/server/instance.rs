@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use aryavarth_cluster::clock;
 
+/// Encodes the measurements and events from a second since 1970 on.
+type Measurements = Box<dyn Fn(u64) -> String + Send + Sync>;
+
 pub struct Instance {
     /// Identifies this run: 40 hexadecimal digits.
     pub run_id: String,
@@ -12,12 +15,20 @@ pub struct Instance {
     pub started: Duration,
     /// The generation of the ACL rules at the start.
     pub users_at_start: u64,
+    /// Set by the admin endpoint, which records them.
+    pub(crate) measurements: OnceLock<Measurements>,
     ports: OnceLock<Vec<String>>,
 }
 
 impl Instance {
     pub(super) fn new(run_id: String, users_at_start: u64) -> Instance {
-        Instance { run_id, started: clock::monotonic(), users_at_start, ports: OnceLock::new() }
+        Instance {
+            run_id,
+            started: clock::monotonic(),
+            users_at_start,
+            measurements: OnceLock::new(),
+            ports: OnceLock::new(),
+        }
     }
 
     /// # Panics

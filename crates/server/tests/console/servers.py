@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import os
 import sys
+import tempfile
 import urllib.request
 from pathlib import Path
 
@@ -16,13 +18,18 @@ TIMEOUT = 90
 
 
 class Server:
-    def __init__(self, program, directory, options, password=PASSWORD):
+    def __init__(self, program, directory, options, password, backup_folder):
         self.port, self.peer, admin = free_port(), free_port(), free_port()
         self.url, self.password, self.log = f"http://127.0.0.1:{admin}/", password, directory.with_suffix(".log")
         command = [program, "--dir", directory, "--addr", f"127.0.0.1:{self.port}", "--log-format", "json"]
         command += ["--admin-address", f"127.0.0.1:{admin}", *(["--requirepass", password] if password else [])]
         command += [option.format(peer=f"127.0.0.1:{self.peer}") for option in options]
-        self.process = Process(command, self.log)
+        command += ["--backup-to", f"file://{backup_folder}", "--backup-lag", "10s"] if backup_folder else []
+        self.program, self.command, self.backup_folder = program, command, backup_folder
+        self.start()
+
+    def start(self):
+        self.process = Process(self.command, self.log)
 
     def stop(self):
         self.process.stop()
@@ -37,6 +44,10 @@ class Server:
 
     def cluster(self):
         return json.loads(self.get("api/cluster"))
+
+    def number(self):
+        """Its id in its cluster."""
+        return json.loads(self.get("status"))["cluster"]["node"]
 
     def connect(self):
         return Connection(("127.0.0.1", self.port), TIMEOUT, ("default", self.password or ""))
@@ -55,12 +66,33 @@ class Server:
         return [line for line in lines if line.get("message") == message]
 
 
+@contextlib.contextmanager
+def starter(program):
+    """Yields a function that starts a server. All servers end with the block."""
+    with contextlib.ExitStack() as stack:
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        (scratch / "secret").write_text(os.urandom(32).hex())
+        (scratch / "secret").chmod(0o600)
+
+        def start(name, options, password=PASSWORD, backups=None):
+            """Servers with the same name of `backups` write to one folder."""
+            secret = ["--cluster-secret-file", str(scratch / "secret")] if options else []
+            folder = backups and scratch / f"{backups}-backups"
+            if folder:
+                folder.mkdir(exist_ok=True)
+            server = Server(program, scratch / name, options + secret, password, folder)
+            stack.callback(server.stop)
+            return server
+
+        yield start
+
+
 def start_nodes(start, name, mode):
     """Three nodes. `start` starts a server with a name and options."""
     options = [mode, "--peer-addr", "{peer}"]
-    first = start(f"{name}-1", [*options, "--init", *(["--shards", "6"] if mode == "--cluster" else [])])
+    first = start(f"{name}-1", [*options, "--init", *(["--shards", "6"] if mode == "--cluster" else [])], backups=name)
     first.await_ready()
-    return [first] + [start(f"{name}-{number}", [*options, "--join", f"127.0.0.1:{first.peer}"]) for number in (2, 3)]
+    return [first] + [start(f"{name}-{number}", [*options, "--join", f"127.0.0.1:{first.peer}"], backups=name) for number in (2, 3)]
 
 
 def await_cluster(nodes):

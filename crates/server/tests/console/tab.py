@@ -1,9 +1,23 @@
 """A tab of the browser. It finds elements by their roles and names, as a screen reader does."""
 
-from playwright.sync_api import expect
+import contextlib
+import os
+import shutil
+
+from playwright.sync_api import expect, sync_playwright
 from servers import PASSWORD, TIMEOUT
 
 DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
+
+
+@contextlib.contextmanager
+def chromium():
+    expect.set_options(timeout=TIMEOUT * 1000)
+    with sync_playwright() as playwright:
+        # The sandbox of Chromium refuses to run as root.
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), chromium_sandbox=os.getuid() != 0)
+        with contextlib.closing(browser):
+            yield browser
 
 
 class Tab:
@@ -29,7 +43,9 @@ class Tab:
 
     def open(self, title):
         self.page.get_by_role("navigation").get_by_role("link", name=title, exact=True).click()
-        expect(self.page.get_by_role("heading", level=1, name=title, exact=True)).to_be_focused()
+        heading = self.page.get_by_role("heading", level=1, name=title, exact=True)
+        expect(heading).to_be_visible()
+        expect(heading.or_(self.page.get_by_role("textbox", name="Command")).last).to_be_focused()
 
     def click(self, name):
         self.page.get_by_role("button", name=name, exact=True).click()

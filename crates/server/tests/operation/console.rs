@@ -65,6 +65,15 @@ impl<'s> Browser<'s> {
     fn run(&self, command: &str) -> Result<Value, u16> {
         self.run_in(0, command)
     }
+
+    /// The reply to a line of the prompt, or the status that refuses it.
+    fn type_line(&self, line: &str) -> Result<Value, u16> {
+        let body = json!({ "database": 0, "line": line }).to_string();
+        match self.send("POST", "/api/prompt", &body) {
+            (200, answer) => Ok(answer["reply"].clone()),
+            (status, _) => Err(status),
+        }
+    }
 }
 
 fn logged_in<'s>(service: &'s Service, user: &str, password: &str) -> Browser<'s> {
@@ -96,15 +105,20 @@ fn keys_and_arguments_need_a_login_and_a_permission() {
     assert_eq!(activity["clients"]["rows"][0]["name"], "hidden-name");
     for browser in [Browser::new(&service), logged_in(&service, "reader", "pw")] {
         assert_eq!(browser.get("/api/activity")["slow"]["rows"][5]["command"], "strlen");
-        for path in ["activity", "history", "cluster", "session"] {
+        for path in ["activity", "history", "events", "backups", "cluster", "session"] {
             let text = browser.get(&format!("/api/{path}")).to_string();
             assert!(!text.contains("hidden") && !text.contains("127.0.0.1"), "{text}");
         }
     }
     assert_eq!(Browser::new(&service).run("TYPE hidden-key"), Err(401));
     let history = operator.get("/api/history");
-    assert!(history["reads"].as_array().unwrap().iter().any(|rate| rate.as_f64() > Some(1.0)));
-    assert!(history["resident"][0].as_f64() > Some(1e6));
+    let values = |name: &str| {
+        let column = history["columns"].as_array().unwrap().iter().position(|it| it == name);
+        let points = history["nodes"][0]["points"].as_array().unwrap().iter();
+        points.filter_map(|point| point[column.unwrap()].as_f64()).collect::<Vec<_>>()
+    };
+    assert!(values("reads").iter().any(|rate| *rate > 1.0));
+    assert!(values("resident")[0] > 1e6);
 }
 
 #[test]
@@ -251,7 +265,9 @@ fn only_bounded_commands_of_the_key_browser_run() {
         "CONFIG SET dir x",
         "EVAL return 0",
         "KEYS *",
-        "DEL a b",
+        &format!("DEL{}", " k".repeat(1001)),
+        "XPENDING k g - + 1001",
+        "ZSCAN k 0 MATCH * COUNT 1001",
         "LRANGE k 5 1005",
         "LRANGE k 0 -1",
         "ZRANGE k -9999 5 WITHSCORES",
@@ -273,11 +289,92 @@ fn only_bounded_commands_of_the_key_browser_run() {
 }
 
 #[test]
+fn the_prompt_has_the_logins_and_permissions_of_the_key_browser() {
+    let open = Service::start(&[]);
+    assert_eq!(Browser::new(&open).type_line("get k"), Ok(Value::Null));
+    for line in ["SET k v", "GETDEL k", "SORT k STORE other", "XREADGROUP GROUP g c STREAMS s >"] {
+        assert_eq!(Browser::new(&open).type_line(line), Err(403), "{line}");
+    }
+    let service = Service::start(&[PASSWORD]);
+    assert_eq!(Browser::new(&service).type_line("PING"), Err(401));
+    set_user(&service, "app", "on >pw ~app:* +@string");
+    let browser = logged_in(&service, "app", "pw");
+    assert_eq!(browser.type_line(r#"SET app:1 "a \xff""#), Ok(json!({ "status": "OK" })));
+    assert_eq!(browser.type_line("GET 'app:1'"), Ok(json!("a \u{ff}")));
+    let large = json!({ "integer": "9007199254740993" });
+    assert_eq!(browser.type_line("INCRBY app:2 9007199254740993"), Ok(large));
+    for line in ["GET other", "DEL app:1", "INFO"] {
+        let reply = browser.type_line(line).unwrap();
+        assert!(reply["error"].as_str().unwrap().starts_with("NOPERM"), "{line}");
+    }
+    for line in ["", "GET \"k", "NOSUCH k"] {
+        assert_eq!(browser.type_line(line), Err(400), "{line}");
+    }
+}
+
+#[test]
+fn the_prompt_neither_administers_nor_waits() {
+    let service = Service::start(&[]);
+    let browser = logged_in(&service, "default", "");
+    let refused = "FLUSHALL, SWAPDB 0 1, CONFIG GET *, ACL LIST, ACL SETUSER x, SHUTDOWN, \
+        DEBUG SLEEP 9, REPLICAOF a 1, EVAL return 1 k, EVAL_RO return 1 k, FCALL f 1 k, \
+        FUNCTION FLUSH, CLUSTER REPAIR k, BLPOP k 0, XREAD block 0 STREAMS k $, WAIT 1 0, \
+        SUBSCRIBE c, SSUBSCRIBE c, SPUBLISH c m, MONITOR, PSYNC ? -1, MULTI, WATCH k, AUTH x, \
+        HELLO 3, CLIENT REPLY OFF, CLIENT PAUSE 9999";
+    for line in refused.split(", ") {
+        assert_eq!(browser.type_line(line), Err(403), "{line}");
+    }
+    assert_eq!(browser.type_line("XREAD STREAMS k 0"), Ok(Value::Null));
+}
+
+#[test]
+fn only_a_failed_write_says_that_a_change_may_have_been_made() {
+    let service = Service::start(&[]);
+    let browser = logged_in(&service, "default", "");
+    let mut client = service.connect();
+    ask(&mut client, "CLIENT PAUSE 15000 ALL\r\n", "+OK\r\n");
+    let requests = [
+        ("/api/commands", json!({ "database": 0, "commands": [["TYPE", "k"]] }), false),
+        ("/api/prompt", json!({ "database": 0, "line": "GET k" }), false),
+        ("/api/commands", json!({ "database": 0, "commands": [["DEL", "k"]] }), true),
+        ("/api/prompt", json!({ "database": 0, "line": "DEL k" }), true),
+    ];
+    let (admin, headers) = (service.admin(), &browser.headers);
+    std::thread::scope(|scope| {
+        for (path, body, writes) in requests {
+            scope.spawn(move || {
+                let body = body.to_string();
+                let head = format!("{headers}Content-Length: {}", body.len());
+                let (_, text) =
+                    request(admin, &format!("POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}"));
+                assert!(text.contains("did not answer"), "{body}: {text}");
+                assert_eq!(text.contains("may have been made"), writes, "{body}: {text}");
+            });
+        }
+    });
+}
+
+#[test]
+fn backups_are_listed_with_their_span_and_the_url_needs_a_permission() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", directory.path().display());
+    let service = Service::start(&[PASSWORD, ("backup-to", &url), ("backup-lag", "1s")]);
+    let is_restorable = || {
+        let listing = &Browser::new(&service).get("/api/backups")["listing"];
+        let history = &listing["histories"][0];
+        history["spans"][0][1].is_u64() && history["id"] == listing["own"]
+    };
+    eventually("a span can be restored", is_restorable);
+    assert_eq!(Browser::new(&service).get("/api/backups")["url"], Value::Null);
+    assert_eq!(logged_in(&service, "default", PASSWORD.1).get("/api/backups")["url"], url);
+}
+
+#[test]
 fn the_console_can_be_closed_while_metrics_are_open() {
     for (reach, at_localhost) in [("local", 200), ("none", 403)] {
         let service = Service::start(&[PASSWORD, ("admin-console", reach)]);
         let mut remote = Browser::with(&service, &format!("Host: 10.0.0.7:9121\r\n{JSON}"));
-        for path in ["/", "/api/activity", "/api/history", "/api/cluster"] {
+        for path in ["/", "/api/activity", "/api/history", "/api/events", "/api/backups"] {
             assert_eq!(remote.send("GET", path, "").0, 403, "{path}");
         }
         assert_eq!(remote.log_in("default", PASSWORD.1), 403);

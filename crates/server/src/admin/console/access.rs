@@ -2,11 +2,13 @@
 
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_cluster::clock;
+use aryavarth_data::databases::Databases;
 use aryavarth_settings::{ClientCertificates, LiveConfig};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
 use super::Console;
+use super::allowed::Effect;
 use super::browser::Browser;
 use super::json::Refusal;
 use crate::command::registry;
@@ -48,6 +50,33 @@ impl Access {
             Access::Anonymous => None,
             Access::Visitor(login) | Access::User(login) => Some(login),
         }
+    }
+
+    pub fn required_login(&self) -> Result<Login, Refusal> {
+        let absent = || Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys.");
+        self.login().cloned().ok_or_else(absent)
+    }
+
+    /// Refuses a change without a login.
+    pub fn check(&self, effect: Effect) -> Result<(), Refusal> {
+        match (effect, self) {
+            (Effect::Reads, _) | (Effect::Writes, Access::User(_)) => Ok(()),
+            (Effect::Writes, _) => Err(Refusal::forbidden("Log in to change keys.")),
+        }
+    }
+
+    /// The database with this number, if the user may select it.
+    pub fn select(
+        &self,
+        databases: &Databases,
+        number: &serde_json::Value,
+    ) -> Result<Database, Refusal> {
+        let database = number.as_i64().and_then(|number| databases.find(number));
+        let database = database.ok_or_else(Refusal::malformed)?;
+        if database != Database::FIRST && !self.permits(&["SELECT", &database.to_string()]) {
+            return Err(Refusal::forbidden("The user has no permission for SELECT."));
+        }
+        Ok(database)
     }
 
     /// Whether the user may run this command.

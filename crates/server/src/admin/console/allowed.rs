@@ -1,5 +1,5 @@
-//! The commands of the key browser. No other command can run through the console, and none of these
-//! can ask for more than a page.
+//! The commands of the key browser. None of them can ask for more than a page. `prompt` has the rules
+//! for typed commands.
 
 use aryavarth_values::integer::parse_i64;
 use aryavarth_values::types::ValueType;
@@ -18,16 +18,20 @@ const READS: &[&str] = &[
     "PTTL _",
     "MEMORY USAGE _",
     "GETRANGE _ _ end",
-    "HSCAN _ _ COUNT count",
+    "HSCAN _ _ MATCH _ COUNT count",
     "LINDEX _ _",
     "LRANGE _ _ last",
-    "SSCAN _ _ COUNT count",
+    "SSCAN _ _ MATCH _ COUNT count",
+    "ZSCAN _ _ MATCH _ COUNT count",
     "ZRANGE _ _ last WITHSCORES",
     "XRANGE _ _ + COUNT count",
+    "XINFO GROUPS _",
+    "XINFO CONSUMERS _ _",
+    "XPENDING _ _ _ + count",
+    "XPENDING _ _ _ + count _",
 ];
 
 const WRITES: &[&str] = &[
-    "DEL _",
     "EXPIRE _ _",
     "PERSIST _",
     "SET _ _ NX",
@@ -47,7 +51,7 @@ const WRITES: &[&str] = &[
     "EXEC",
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     Reads,
     Writes,
@@ -59,8 +63,12 @@ pub fn effect<W: AsRef<[u8]>>(words: &[W]) -> Option<Effect> {
     if is_in(READS) || is_in_table_of_types(words) {
         Some(Effect::Reads)
     } else {
-        is_in(WRITES).then_some(Effect::Writes)
+        (is_in(WRITES) || deletes_page(words)).then_some(Effect::Writes)
     }
+}
+
+fn deletes_page<W: AsRef<[u8]>>(words: &[W]) -> bool {
+    matches!(words, [name, keys @ ..] if name.as_ref() == b"DEL" && keys.len() <= MAX_COUNT as usize)
 }
 
 /// Whether it asks for the length or the summary of a value.

@@ -12,9 +12,10 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files! {
-    "activity.js" "api.js" "bytes.js" "chart.js" "cluster.js" "console.css" "dom.js" "format.js"
-    "icon.svg" "key.js" "keys.js" "largest.js" "login.js" "main.js" "overview.js" "scan.js"
-    "types.js"
+    "activity.js" "api.js" "backups.js" "bytes.js" "chart.js" "cluster.js" "console.css"
+    "deletion.js" "dom.js" "elements.js" "events.js" "format.js" "groups.js" "history.js" "icon.svg"
+    "json.js" "key.js" "keys.js" "largest.js" "login.js" "main.js" "overview.js" "prompt.js"
+    "scan.js" "tree.js" "types.js"
 };
 
 pub async fn index() -> Html<&'static str> {

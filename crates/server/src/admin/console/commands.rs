@@ -14,7 +14,6 @@ use aryavarth_topology::{Database, NodeId};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
 use serde_json::json;
 
 use super::access::Access;
@@ -26,7 +25,7 @@ use crate::proxy::read_at_node;
 use crate::server::Server;
 
 /// Maximum length of a request, in bytes.
-const MAX_BODY: usize = 1 << 20;
+pub const MAX_BODY: usize = 1 << 20;
 const MAX_COMMANDS: usize = 1000;
 
 type Words = Vec<Vec<u8>>;
@@ -38,23 +37,18 @@ pub async fn run(
 ) -> Answer {
     let server = console.server()?;
     let access = Access::of(&console, &server.acl, &server.config, &browser)?;
-    let login = access.login().cloned();
-    let login =
-        login.ok_or_else(|| Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys."))?;
+    let login = access.required_login()?;
     let body = json::read(body, MAX_BODY).await?;
     let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
     let request = json::parse(&body)?;
-    let commands = parse_commands(&request["commands"], &access)?;
-    let database =
-        request["database"].as_i64().and_then(|number| server.data.databases.find(number));
-    let database = database.ok_or_else(Refusal::malformed)?;
-    if database != Database::FIRST && !access.permits(&["SELECT", &database.to_string()]) {
-        return Err(Refusal::forbidden("The user has no permission for SELECT."));
-    }
+    let (commands, effect) = parse_commands(&request["commands"])?;
+    access.check(effect)?;
+    let database = access.select(&server.data.databases, &request["database"])?;
     let replies = match (request["node"].as_u64(), &commands[..]) {
         (None, _) => {
             let commands: Vec<Command> = commands.iter().map(Command::from_iter).collect();
-            connection::exchange(&server, &browser, Some((login, database)), &commands).await?
+            connection::exchange(&server, &browser, Some((login, database)), &commands, effect)
+                .await?
         }
         (Some(node), [scan]) if scan[0] == b"SCAN" => {
             if !access.permits_in(database, scan) {
@@ -67,18 +61,18 @@ pub async fn run(
     Ok(Json(json!({ "replies": replies.iter().map(json::from_reply).collect::<Vec<_>>() })))
 }
 
-fn parse_commands(commands: &serde_json::Value, access: &Access) -> Result<Vec<Words>, Refusal> {
+/// The commands, and whether any of them writes.
+fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), Refusal> {
     let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
-    let parse = |command: &serde_json::Value| {
+    let (mut parsed, mut effect) = (Vec::new(), Effect::Reads);
+    for command in commands.ok_or_else(Refusal::malformed)? {
         let words = command.as_array().ok_or_else(Refusal::malformed)?;
         let words = words.iter().map(json::to_bytes).collect::<Result<Words, Refusal>>()?;
-        match (allowed::effect(&words), access) {
-            (Some(Effect::Reads), _) | (Some(Effect::Writes), Access::User(_)) => Ok(words),
-            (Some(Effect::Writes), _) => Err(Refusal::forbidden("Log in to change keys.")),
-            (None, _) => Err(Refusal::forbidden("The console does not run this command.")),
-        }
-    };
-    commands.ok_or_else(Refusal::malformed)?.iter().map(parse).collect()
+        let refused = || Refusal::forbidden("The console does not run this command.");
+        effect = effect.max(allowed::effect(&words).ok_or_else(refused)?);
+        parsed.push(words);
+    }
+    Ok((parsed, effect))
 }
 
 /// `SCAN` has no key by which it could be routed. The other node checks the permissions again.
@@ -96,7 +90,7 @@ async fn scan_at(
     let silent = || Refusal::unavailable(format!("Node {node} does not answer."));
     let reply = tasks::begin(&cluster.runtime, read).await.ok().flatten().ok_or_else(silent)?;
     if reply.len() > connection::MAX_REPLIES {
-        return Err(connection::too_long());
+        return Err(connection::too_long(Effect::Reads));
     }
     ReplyDecoder::default().decode(&mut &reply[..]).ok().flatten().ok_or_else(silent)
 }

@@ -14,6 +14,7 @@ use aryavarth_topology::Database;
 use axum::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
+use super::allowed::Effect;
 use super::browser::Browser;
 use super::json::Refusal;
 use crate::server::Server;
@@ -29,6 +30,7 @@ pub async fn exchange(
     browser: &Browser,
     login: Option<(Login, Database)>,
     commands: &[Command],
+    effect: Effect,
 ) -> Result<Vec<Value>, Refusal> {
     server.admit(&browser.origin()).map_err(Refusal::forbidden)?;
     let mut stream = connect(&server.workers, browser, login).map_err(Refusal::unavailable)?;
@@ -36,9 +38,10 @@ pub async fn exchange(
     let mut requests = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut requests));
     // Both at once: a worker reads no more requests while its replies wait.
-    let send = async { writer.write_all(&requests).await.map_err(|_| unanswered()) };
-    let both = async { tokio::try_join!(send, receive(reader, commands.len())) };
-    let ((), replies) = tokio::time::timeout(TIMEOUT, both).await.map_err(|_| unanswered())??;
+    let send = async { writer.write_all(&requests).await.map_err(|_| unanswered(effect)) };
+    let both = async { tokio::try_join!(send, receive(reader, commands.len(), effect)) };
+    let ((), replies) =
+        tokio::time::timeout(TIMEOUT, both).await.map_err(|_| unanswered(effect))??;
     Ok(replies)
 }
 
@@ -57,7 +60,11 @@ fn connect(
     tokio::net::UnixStream::from_std(ours)
 }
 
-async fn receive(mut reader: impl AsyncRead + Unpin, count: usize) -> Result<Vec<Value>, Refusal> {
+async fn receive(
+    mut reader: impl AsyncRead + Unpin,
+    count: usize,
+    effect: Effect,
+) -> Result<Vec<Value>, Refusal> {
     let (mut decoder, mut replies) = (ReplyDecoder::default(), Vec::with_capacity(count));
     let (mut buffer, mut total) = (vec![0; 16 << 10], 0);
     while replies.len() < count {
@@ -65,13 +72,16 @@ async fn receive(mut reader: impl AsyncRead + Unpin, count: usize) -> Result<Vec
         if length == 0 {
             // The server may have said why it closes the connection.
             return Err(match replies.last() {
-                Some(Value::Error(error)) => Refusal::unavailable(error),
-                _ => unanswered(),
+                Some(Value::Error(error)) if replies.len() == 1 => Refusal::unavailable(error),
+                Some(Value::Error(error)) => {
+                    Refusal::unavailable(format!("{error}.{}", outcome(effect)))
+                }
+                _ => unanswered(effect),
             });
         }
         total += length;
         if total > MAX_REPLIES {
-            return Err(too_long());
+            return Err(too_long(effect));
         }
         let mut bytes = &buffer[..length];
         while let Some(reply) = decoder.decode(&mut bytes).map_err(Refusal::unavailable)? {
@@ -81,11 +91,20 @@ async fn receive(mut reader: impl AsyncRead + Unpin, count: usize) -> Result<Vec
     Ok(replies)
 }
 
-pub fn too_long() -> Refusal {
-    let reason = format!("The reply exceeds {} MiB. Use a client.", MAX_REPLIES >> 20);
+pub fn too_long(effect: Effect) -> Refusal {
+    let (most, outcome) = (MAX_REPLIES >> 20, outcome(effect));
+    let reason = format!("The reply exceeds {most} MiB. Use a client.{outcome}");
     Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }
 
-fn unanswered() -> Refusal {
-    Refusal::unavailable("The server did not answer. A change may have been made: read it again.")
+fn unanswered(effect: Effect) -> Refusal {
+    Refusal::unavailable(format!("The server did not answer.{}", outcome(effect)))
+}
+
+/// What a request without its replies has done.
+fn outcome(effect: Effect) -> &'static str {
+    match effect {
+        Effect::Reads => "",
+        Effect::Writes => " A change may have been made: read it again.",
+    }
 }

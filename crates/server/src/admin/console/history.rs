@@ -1,4 +1,4 @@
-//! `/api/history`: the measurements of the last hour. They are in memory, and a restart loses them.
+//! The measurements of this node in the last hour. They are in memory, and a restart loses them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,17 +10,15 @@ use aryavarth_connections::stats::{Kind, Stats, hit_ratio};
 use aryavarth_data::Data;
 use aryavarth_os::process;
 use aryavarth_write_path::metrics::BUCKETS;
-use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::Console;
-use super::json::{self, Json};
+use super::json;
+use super::series::{Point, Series};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks whether the server has started.
 const START_INTERVAL: Duration = Duration::from_millis(100);
-/// One hour.
-const MAX_POINTS: usize = 720;
 /// Number of intervals for which the busiest keys are kept: one minute.
 const KEY_INTERVALS: usize = 12;
 /// Number of keys that are kept of each interval, and number of keys that are shown.
@@ -28,7 +26,8 @@ const KEPT_KEYS: usize = 100;
 const SHOWN_KEYS: usize = 20;
 
 /// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
-const COLUMNS: [&str; 21] = [
+/// Add new ones at the end.
+pub const COLUMNS: [&str; 21] = [
     "time",
     "commands",
     "reads",
@@ -52,20 +51,16 @@ const COLUMNS: [&str; 21] = [
     "hit_percent",
 ];
 
-/// A wait or a hit ratio is `None` if there was no request.
-type Point = [Option<f64>; COLUMNS.len()];
-
 #[derive(Default)]
 pub struct History {
-    points: VecDeque<Point>,
+    pub series: Series,
     /// The length of each interval, and its busiest keys.
     keys: VecDeque<(Duration, Vec<BusyKey>)>,
 }
 
 impl History {
     fn add(&mut self, point: Point, keys: (Duration, Vec<BusyKey>)) {
-        self.points.push_back(point);
-        self.points.drain(..self.points.len().saturating_sub(MAX_POINTS));
+        self.series.add_point(point);
         self.keys.push_back(keys);
         self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
     }
@@ -87,18 +82,11 @@ impl History {
     }
 }
 
-pub async fn show(State(console): State<Arc<Console>>) -> Json {
-    let history = console.history.lock();
-    let column = |at: usize| history.points.iter().map(|point| point[at]).collect::<Value>();
-    let columns = COLUMNS.iter().enumerate().map(|(at, name)| ((*name).to_owned(), column(at)));
-    Json(Value::Object(columns.collect()))
-}
-
 /// Adds a point in each interval. Never returns.
 pub async fn record(console: Arc<Console>) {
     let mut last = None;
     loop {
-        tokio::time::sleep(if last.is_some() { INTERVAL } else { START_INTERVAL }).await;
+        tokio::time::sleep(if last.is_some() { until_next_point() } else { START_INTERVAL }).await;
         let Some(server) = console.slot.server() else { continue };
         let console = Arc::clone(&console);
         // The statistics of the store may wait for a lock, and this thread must answer probes.
@@ -112,6 +100,19 @@ pub async fn record(console: Arc<Console>) {
         });
         last = measure.await.ok();
     }
+}
+
+/// All nodes measure at the multiples of the interval, so that the page can add their points.
+fn until_next_point() -> Duration {
+    let passed = Duration::from_millis(clock::wall_millis().0 % INTERVAL.as_millis() as u64);
+    let left = INTERVAL.saturating_sub(passed);
+    // The rates of a very short interval would be noise.
+    if left < INTERVAL / 5 { left + INTERVAL } else { left }
+}
+
+/// The nearest multiple of the interval, in seconds since 1970.
+fn time_of_point() -> f64 {
+    (clock::wall().as_secs_f64() / INTERVAL.as_secs_f64()).round() * INTERVAL.as_secs_f64()
 }
 
 /// The counters of the server at one moment.
@@ -155,8 +156,8 @@ impl Totals {
         let disk_waits = self.disk_waits.saturating_sub(last.disk_waits);
         let requests: u64 = reads.iter().chain(&writes).sum();
         let store = &self.store;
-        [
-            Some(clock::wall().as_secs() as f64),
+        let point: [_; COLUMNS.len()] = [
+            Some(time_of_point()),
             rate(self.commands.saturating_sub(last.commands)),
             rate(reads.iter().sum()),
             rate(writes.iter().sum()),
@@ -177,7 +178,8 @@ impl Totals {
             rate(store.disk_reads.saturating_sub(last.store.disk_reads)),
             rate(disk_waits),
             hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
-        ]
+        ];
+        point.to_vec()
     }
 }
 
@@ -206,15 +208,5 @@ mod tests {
         (counts[10], counts[13]) = (80, 20);
         assert_eq!(quantile(&counts, 0.5), Some(832.0));
         assert_eq!(quantile(&counts, 0.9), Some(6144.0));
-    }
-
-    #[test]
-    fn only_the_last_hour_is_kept() {
-        let mut history = History::default();
-        for number in 0..1000 {
-            history.add([Some(number.into()); COLUMNS.len()], (INTERVAL, Vec::new()));
-        }
-        assert_eq!((history.points.len(), history.points[0][0]), (720, Some(280.0)));
-        assert_eq!(history.keys.len(), 12);
     }
 }

@@ -11,6 +11,7 @@ use axum::extract::State;
 use serde_json::json;
 
 use super::access::{Access, admit, admit_logins};
+use super::allowed::Effect;
 use super::browser::Browser;
 use super::json::{self, Answer, Json, Refusal};
 use super::sessions::Credentials;
@@ -47,7 +48,7 @@ pub async fn log_in(
     admit_logins(&server.config)?;
     // A real `AUTH`, so that failures are delayed and appear in `ACL LOG` as those of any client.
     let auth = cmd("AUTH").arg(&user).arg(&password);
-    match connection::exchange(&server, &browser, None, &[auth]).await?.first() {
+    match connection::exchange(&server, &browser, None, &[auth], Effect::Reads).await?.first() {
         Some(reply) if reply.is_ok() => {}
         Some(Value::Error(error)) if error.code() != "WRONGPASS" => {
             return Err(Refusal::forbidden(error.to_string()));

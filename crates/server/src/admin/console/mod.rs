@@ -3,11 +3,14 @@
 //! | path | answers | module |
 //! |---|---|---|
 //! | `/`, `/console/…` | the files of `web/` | `assets` |
-//! | `/api/history` | the measurements of the last hour | `history` |
+//! | `/api/history`, `/api/history/minute` | the measurements of all nodes | `nodes`, `history`, `series` |
+//! | `/api/events` | the events of all nodes | `nodes`, `events` |
+//! | `/api/backups` | the backups, and the times that they can restore | `backups` |
 //! | `/api/cluster` | `CLUSTER STATUS` | `cluster` |
 //! | `/api/activity` | slow commands, busiest keys, clients | `activity` |
 //! | `/api/session` | the user; `POST` logs in, `DELETE` logs out | `login`, `sessions` |
 //! | `/api/commands` | runs the commands of the key browser | `commands`, `allowed`, `connection` |
+//! | `/api/prompt` | runs a typed command | `prompt` |
 //!
 //! `browser` refuses requests of other sites. `access` decides which user a request has.
 //!
@@ -19,13 +22,18 @@ mod access;
 mod activity;
 mod allowed;
 mod assets;
+mod backups;
 mod browser;
 mod cluster;
 mod commands;
 mod connection;
+mod events;
 mod history;
 mod json;
 mod login;
+mod nodes;
+mod prompt;
+mod series;
 mod sessions;
 
 pub use browser::Ends;
@@ -53,6 +61,8 @@ pub struct Console {
     sessions: Mutex<Sessions>,
     history: Mutex<History>,
     cluster_status: cluster::Cache,
+    others: nodes::Others,
+    backups: Mutex<backups::Listing>,
     running: Semaphore,
 }
 
@@ -63,17 +73,23 @@ impl Console {
             sessions: Mutex::default(),
             history: Mutex::default(),
             cluster_status: cluster::Cache::default(),
+            others: nodes::Others::default(),
+            backups: Mutex::default(),
             running: Semaphore::new(MAX_RUNNING),
         })
     }
 
     pub(super) fn router(self: &Arc<Console>) -> Router<ServerSlot> {
         Router::new()
-            .route("/api/history", get(history::show))
+            .route("/api/history", get(nodes::last_hour))
+            .route("/api/history/minute", get(nodes::last_minute))
+            .route("/api/events", get(nodes::show_events))
+            .route("/api/backups", get(backups::show))
             .route("/api/cluster", get(cluster::show))
             .route("/api/activity", get(activity::show))
             .route("/api/session", get(login::show).post(login::log_in).delete(login::log_out))
             .route("/api/commands", post(commands::run))
+            .route("/api/prompt", post(prompt::run))
             .route_layer(from_fn(browser::identify))
             .route("/", get(assets::index))
             .route("/console/{name}", get(assets::file))
@@ -83,7 +99,12 @@ impl Console {
 
     /// Records the history. Never returns.
     pub(super) async fn record(self: Arc<Console>) {
-        history::record(self).await;
+        tokio::join!(history::record(Arc::clone(&self)), events::record(self));
+    }
+
+    /// The measurements and events from this second since 1970 on, for another node.
+    pub(super) fn encode(&self, since: u64) -> String {
+        self.history.lock().series.encode(since)
     }
 
     fn server(&self) -> Result<Arc<Server>, Refusal> {

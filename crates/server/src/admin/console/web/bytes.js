@@ -16,6 +16,7 @@ const hex = (bytes) => bytes.replace(/[^]/g, (it) => `\\x${it.charCodeAt(0).toSt
 
 // Splits bytes into runs of readable text, and of escapes for all other bytes.
 function runs(bytes, allowed) {
+  if (/^[ -~]+$/.test(bytes)) return [{ isEscape: false, text: bytes }];
   const found = [];
   for (const [part] of bytes.matchAll(CHARACTER)) {
     const character = part.length > 1 ? decodeURIComponent(hex(part).replaceAll("\\x", "%")) : part;
@@ -37,7 +38,9 @@ export function show(bytes, most = 200) {
   return h("bdi", { class: "bytes" }, marked(runs(bytes.slice(0, most), "")), rest, empty);
 }
 
-export const showLines = (bytes) => h("pre", { class: "bytes" }, marked(runs(bytes, "\n\t")));
+export const showText = (bytes) => marked(runs(bytes, "\n\t"));
+
+export const showLines = (bytes) => h("pre", { class: "bytes" }, showText(bytes));
 
 export const isText = (bytes) => runs(bytes, "\n\t").every((run) => !run.isEscape);
 

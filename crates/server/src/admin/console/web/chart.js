@@ -5,6 +5,8 @@ import * as format from "./format.js";
 
 const [WIDTH, HEIGHT] = [600, 100];
 const SHORTEST_SPAN = 60;
+// The style sheet has this many kinds of lines.
+const STYLES = 6;
 
 // The next round number above `highest`, in units that grow by `step`.
 function ceiling(highest, step) {
@@ -13,12 +15,12 @@ function ceiling(highest, step) {
   return (round ?? step) * unit;
 }
 
-// Each of `lines` is a column of the history and its name.
-export function chart({ title, unit, lines }) {
+export function chart(title, unit) {
   const step = unit === format.size || unit === format.flow ? 1024 : 1000;
   const plot = h("div", { class: "plot", role: "slider", tabindex: 0, "aria-label": `${title}: moment` });
-  const [legend, moment, axis] = [h("dl", { class: "legend" }), h("span"), h("div", { class: "axis" })];
-  let history = { time: [] };
+  const [legend, heading, moment, axis] = [h("dl", { class: "legend" }), h("b", null, title), h("span"), h("div", { class: "axis" })];
+  // Each line has a name, and a value or null for each time.
+  let history = { time: [], lines: [] };
   // The chosen time; undefined follows the newest point.
   let chosen;
   const end = () => history.time.at(-1);
@@ -31,7 +33,9 @@ export function chart({ title, unit, lines }) {
   function draw() {
     const at = place();
     if (at < 0) return;
-    const top = ceiling(Math.max(...lines.flatMap(([column]) => history[column])), step);
+    const { lines } = history;
+    const style = (line) => `line-${line % STYLES}`;
+    const top = ceiling(Math.max(0, ...lines.map(({ values }) => Math.max(...values))), step);
     const x = (time) => (WIDTH * (time - start()) / (end() - start())).toFixed(1);
     const y = (value) => (HEIGHT * (1 - value / top)).toFixed(1);
     const path = (values) => values.map((value, point) => value === null ? ""
@@ -43,14 +47,14 @@ export function chart({ title, unit, lines }) {
       h("span", null, unit(top)), h("span", null, unit(top / 2)), h("span", null, "0"),
       svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
         svg("path", { class: "grid", d: [0, HEIGHT / 2, HEIGHT].map((it) => `M0 ${it}H${WIDTH}`).join("") }),
-        lines.map(([column], line) => svg("path", { class: `line-${line}`, d: path(history[column]) })),
-        lines.map(([column], line) => svg("path", { class: `line-${line} dots`, d: dots(history[column]) })),
+        lines.map(({ values }, line) => svg("path", { class: style(line), d: path(values) })),
+        lines.map(({ values }, line) => svg("path", { class: `${style(line)} dots`, d: dots(values) })),
         chosen !== undefined && svg("path", { class: "cursor", d: `M${x(history.time[at])} 0V${HEIGHT}` })));
     update(axis, h("span", null, format.time(start())), h("span", null, format.time(end())));
     update(moment, chosen === undefined ? "" : format.time(history.time[at]));
-    const values = lines.map(([column, name]) => [name, unit(history[column][at])]);
+    const values = lines.map((line) => [line.name, unit(line.values[at])]);
     update(legend, values.map(([name, value], line) =>
-      h("div", null, h("dt", { class: `line-${line}` }, name), h("dd", null, value))));
+      h("div", null, h("dt", { class: style(line) }, name), h("dd", null, value))));
     const spoken = [format.time(history.time[at]), ...values.map((pair) => pair.join(" "))].join(", ");
     Object.assign(plot, { ariaValueMax: history.time.length - 1, ariaValueNow: at, ariaValueText: spoken });
   }
@@ -76,9 +80,10 @@ export function chart({ title, unit, lines }) {
   plot.addEventListener("blur", () => choose(undefined));
   plot.addEventListener("pointerleave", () => document.activeElement === plot || choose(undefined));
   return {
-    element: h("section", { class: "card chart" }, h("h3", null, title, moment), plot, axis, legend),
+    element: h("section", { class: "card chart" }, h("h3", null, heading, moment), plot, axis, legend),
     show(newest) {
       history = newest;
+      update(heading, title, history.detail && `: ${history.detail}`);
       draw();
     },
   };

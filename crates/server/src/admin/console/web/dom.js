@@ -6,7 +6,7 @@ function fill(element, attributes, children) {
     else if (value === true) element.setAttribute(name, "");
     else if (value !== false && value != null) element.setAttribute(name, value);
   }
-  element.append(...present(children));
+  for (const child of present(children)) element.append(child);
   return element;
 }
 
@@ -49,7 +49,7 @@ export function table(label, columns, rows, empty) {
   // The roles are explicit, as browsers drop them when a phone shows each row as a block.
   const head = (title, at) => h("th", { role: "columnheader", class: kinds[at] }, title);
   const cell = (content, at) =>
-    h("td", { role: "cell", class: kinds[at], "data-title": titles[at] }, content);
+    h("td", { role: "cell", class: kinds[at], "data-title": titles[at] }, content !== "" && content);
   return h("table", { role: "table", "aria-label": label },
     h("thead", null, h("tr", { role: "row" }, titles.map(head))),
     h("tbody", null, rows.map((row) => h("tr", { role: "row" }, row.map(cell)))));
@@ -103,10 +103,12 @@ export function ask({ title, content, verb, tone = "primary" }, submit) {
   const actions = [button("Cancel", () => dialog.close()), h("button", { class: tone }, verb)];
   const heading = h("h2", { id: "dialog-title" }, title);
   dialog.append(form(null, [heading, content], actions, () => submit().then(() => dialog.close("done"))));
+  return showDialog(dialog).then(() => dialog.returnValue === "done");
+}
+
+// Resolves when the dialog has closed.
+export function showDialog(dialog) {
   document.querySelector("main").append(dialog);
   dialog.showModal();
-  return new Promise((resolve) => dialog.addEventListener("close", () => {
-    dialog.remove();
-    resolve(dialog.returnValue === "done");
-  }));
+  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.remove())));
 }

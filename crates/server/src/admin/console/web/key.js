@@ -1,16 +1,19 @@
 // One key: its value, page by page, and the dialogs that change it.
 
-import { readEach, run } from "./api.js";
+import { change, checked, readEach, run } from "./api.js";
 import { fromEscaped, fromText, isText, show, showLines, toEscaped, toText } from "./bytes.js";
-import { announce, ask, button, facts, field, h, link, note, replace, select, table } from "./dom.js";
+import { announce, ask, button, facts, field, h, link, note, replace, select, table, update } from "./dom.js";
+import { readJson, readPage } from "./elements.js";
 import * as format from "./format.js";
+import { groupsOf } from "./groups.js";
+import { showJson, showValue } from "./json.js";
 import { needsLogin, needsPermission } from "./login.js";
 import { STRING_PAGE, TYPES } from "./types.js";
 
 const CHANGED = "Another client has changed this value. Reload it, and try again.";
 
 // Inputs for bytes. Bytes that are not text are written as escapes.
-function editor(labels, values = labels.map(() => "")) {
+export function editor(labels, values = labels.map(() => "")) {
   const escapes = h("input", { type: "checkbox", checked: !values.every(isText) });
   const inputs = values.map((value, at) => h("textarea",
     { rows: labels[at] === "Value" ? 6 : 1, autocapitalize: "none", spellcheck: "false" }));
@@ -22,9 +25,9 @@ function editor(labels, values = labels.map(() => "")) {
   };
 }
 
-async function change(database, commands) {
+async function write(database, commands) {
   // Only SET answers null: its condition is not met.
-  if ((await run(database, commands)).includes(null)) throw new Error(CHANGED);
+  if (checked(await change(database, commands)).includes(null)) throw new Error(CHANGED);
 }
 
 export async function createKey(page, database) {
@@ -36,7 +39,7 @@ export async function createKey(page, database) {
   if (!await ask({ title: "New key", content: [name.content, field("Type", type)], verb: "Next" }, mustBeNew)) return;
   const [[key], kind] = [name.values(), TYPES[type.value]];
   const first = editor(kind.fields);
-  const create = () => mustBeNew().then(() => change(database, kind.add(key, first.values())));
+  const create = () => mustBeNew().then(() => write(database, kind.add(key, first.values())));
   if (await ask({ title: [`New ${type.value} `, show(key, 60)], content: first.content, verb: "Create" }, create)) {
     announce("Key created.");
     page.go(link("key", { database, key }));
@@ -47,13 +50,13 @@ export async function createKey(page, database) {
 function dialogs(database, key, kind) {
   const changeRow = async (row, commands) => {
     if (kind.check && (await run(database, [kind.check(key, row)]))[0] !== row.at(-1)) throw new Error(CHANGED);
-    await change(database, commands);
+    await write(database, commands);
   };
   const deletion = (title, name) => ({ title, content: h("p", null, name), verb: "Delete", tone: "danger" });
   return {
     add() {
       const { content, values } = editor(kind.fields);
-      return ask({ title: `Add ${kind.noun}`, content, verb: "Add" }, async () => change(database, kind.add(key, values())));
+      return ask({ title: `Add ${kind.noun}`, content, verb: "Add" }, async () => write(database, kind.add(key, values())));
     },
     edit(row) {
       const { content, values } = editor(kind.fields.slice(-1), row.slice(-1));
@@ -61,18 +64,18 @@ function dialogs(database, key, kind) {
       return ask({ title, content, verb: "Save" }, async () => changeRow(row, kind.edit(key, row, values()[0])));
     },
     remove: (row) => ask(deletion(`Delete this ${kind.noun}?`, show(row[0])), () => changeRow(row, kind.remove(key, row))),
-    removeKey: () => ask(deletion("Delete this key?", show(key)), () => change(database, [["DEL", key]])),
+    removeKey: () => ask(deletion("Delete this key?", show(key)), () => write(database, [["DEL", key]])),
     expire(millis) {
       const seconds = h("input", { type: "number", min: 1, value: millis > 0 && Math.ceil(millis / 1000) });
       const content = field("Seconds from now; empty for never", seconds);
       return ask({ title: "Expiry", content, verb: "Save" },
-        () => change(database, [seconds.value ? ["EXPIRE", key, seconds.value] : ["PERSIST", key]]));
+        () => write(database, [seconds.value ? ["EXPIRE", key, seconds.value] : ["PERSIST", key]]));
     },
   };
 }
 
-const cell = (value) => (typeof value === "string" ? show(value, 1000)
-  : value.map(([name, content]) => h("div", null, show(name), h("span", { class: "note" }, " = "), show(content))));
+const cell = (value) => (typeof value === "string" ? showValue(value, 1000)
+  : value.map(([name, content]) => h("div", { class: "pair" }, show(name), h("span", { class: "note" }, " = "), showValue(content))));
 
 export function key(page) {
   if (page.session.user === null) return page.show("Key", needsPermission(page, "keys"));
@@ -82,13 +85,19 @@ export function key(page) {
   const content = h("div", { class: "key" });
   // The cursors of all pages up to the current one, without the first.
   const cursors = [];
+  const groups = h("div");
+  const finder = h("input", { id: "search", type: "search", autocapitalize: "none", spellcheck: "false" });
+  // `loads` counts the calls of `load`, so that only the newest one shows its result.
+  let [searched, isRaw, loads, followsGroups] = ["", false, 0, false];
   page.show("Key", h("p", { class: "name" }, show(key, 1000)), content);
 
   // Reads the key again, and returns the focus to the button of the same name.
   async function reload() {
     const name = (element) => element.ariaLabel ?? element.textContent;
-    const focused = content.contains(document.activeElement) && name(document.activeElement);
+    const isFinding = document.activeElement === finder;
+    const focused = !isFinding && content.contains(document.activeElement) && name(document.activeElement);
     await page.attempt(load);
+    if (isFinding) finder.focus();
     if (focused && page.isOpen()) ([...content.querySelectorAll("button")].find((it) => name(it) === focused) ?? document.querySelector("h1")).focus();
   }
 
@@ -98,10 +107,31 @@ export function key(page) {
     await reload();
   }, attributes);
 
-  const turn = (text, move) => button(text, () => {
+  const turn = (text, move, attributes) => button(text, () => {
     move();
     reload();
-  });
+  }, attributes);
+
+  function searchForm(kind) {
+    const onsubmit = (event) => {
+      event.preventDefault();
+      [searched, cursors.length] = [fromText(finder.value), 0];
+      reload();
+    };
+    finder.placeholder = kind.search ? "text, or a pattern such as a*" : "text";
+    return h("form", { class: "toolbar", role: "search", onsubmit }, field(`Search ${kind.noun}s`, finder), h("button", null, "Search"));
+  }
+
+  function searchResult(kind, rows, next) {
+    const where = next !== null ? " so far: the search continues on the next page" : cursors.length > 0 ? " on this last page" : "";
+    return h("p", { class: "note", role: "status" }, `${format.counted(rows.length, kind.noun)} found${where}.`);
+  }
+
+  function followGroups() {
+    if (followsGroups) return;
+    followsGroups = true;
+    page.live(async () => groups.isConnected && update(groups, await groupsOf(database, key)));
+  }
 
   function elements(kind, open, rows) {
     const actions = (row) => {
@@ -113,10 +143,12 @@ export function key(page) {
     };
     const columns = kind.columns.map((title) => ({ Index: title, Id: title, Score: ">Score" })[title] ?? `*${title}`);
     return table("Elements", [...columns, ...(mayChange && kind.remove ? [">Actions"] : [])],
-      rows.map((row) => [...row.map(cell), ...(mayChange && kind.remove ? [actions(row)] : [])]), "This page is empty.");
+      rows.map((row) => [...row.map(cell), ...(mayChange && kind.remove ? [actions(row)] : [])]), searched ? "" : "This page is empty.");
   }
 
   async function load() {
+    const number = ++loads;
+    const isWanted = () => number === loads && page.isOpen();
     const [type, millis, size] = await readEach(database, [["TYPE", key], ["PTTL", key], ["MEMORY", "USAGE", key]]);
     if (type.error) throw new Error(type.error);
     if (type === "none") {
@@ -124,15 +156,21 @@ export function key(page) {
     }
     const [kind, value] = [TYPES[type], h("div")];
     const open = dialogs(database, key, kind);
-    const cursor = cursors.at(-1) ?? kind.first;
+    const isSearchable = Boolean(kind.search ?? kind.contains);
+    const text = isSearchable ? searched : "";
+    const cursor = cursors.at(-1) ?? (text && kind.search ? kind.search : kind).first;
     const [length] = kind.length ? await run(database, [[kind.length, key]]) : [];
+    const source = { database, key, kind, length };
     // The key can be deleted even if its value is too long for the console.
-    const { rows, next } = !kind.page ? { next: null } : await run(database, [kind.page(key, cursor)]).then(
-      ([reply]) => kind.parse(reply, cursor, length), (error) => {
-        value.append(h("p", { class: "error" }, error.message));
-        return { next: null };
-      });
-    if (rows) value.append(kind.columns ? elements(kind, open, rows) : showLines(rows[0][0]));
+    const { rows, next } = !kind.page ? { next: null } : await readPage(source, cursor, text, isWanted).catch((error) => {
+      value.append(h("p", { class: "error" }, error.message));
+      return { next: null };
+    });
+    const json = rows && type === "string" && cursors.length === 0 && await readJson(source, rows[0][0]);
+    if (!isWanted()) return;
+    const isFormatted = Boolean(json) && !isRaw;
+    if (rows && text) value.append(searchResult(kind, rows, next));
+    if (rows) value.append(kind.columns ? elements(kind, open, rows) : isFormatted ? showJson(json) : showLines(rows[0][0]));
     const isWhole = rows && length <= STRING_PAGE;
     replace(content,
       facts([["Type", type], ...(kind.length ? [["Length", format.counted(length, kind.noun)]] : []), ["Size", format.size(size)],
@@ -141,12 +179,16 @@ export function key(page) {
         kind.columns ? Boolean(kind.add) && action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
           : isWhole && action("Edit", () => open.edit(rows[0]), "Saved.", { class: "primary" }),
         action("Set expiry", () => open.expire(millis), "Saved."), button("Reload", reload),
+        Boolean(json) && turn("Format JSON", () => (isRaw = !isRaw), { "aria-pressed": `${isFormatted}` }),
         action("Delete key", open.removeKey, "Key deleted.", { class: "danger" })),
       !mayChange && needsLogin(),
-      !kind.columns && length > STRING_PAGE && note("A string above 64 KiB is shown in pages, and cannot be edited here."),
+      !kind.columns && length > STRING_PAGE && note(`A string above 64 KiB ${isFormatted ? "" : "is shown in pages, and "}cannot be edited here.`),
+      type === "stream" && [h("h2", null, "Consumer groups"), groups, h("h2", null, "Messages")],
+      isSearchable && searchForm(kind),
       value,
       h("div", { class: "toolbar" }, cursors.length > 0 && turn("Previous page", () => cursors.pop()),
-        next !== null && turn("Next page", () => cursors.push(next))));
+        next !== null && !isFormatted && turn("Next page", () => cursors.push(next))));
+    if (type === "stream") followGroups();
   }
 
   page.attempt(load);

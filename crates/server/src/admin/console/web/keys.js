@@ -2,11 +2,13 @@
 
 import { readEach } from "./api.js";
 import { fromText, show } from "./bytes.js";
-import { badge, button, field, h, link, select, table, update } from "./dom.js";
+import { deleteByPrefix } from "./deletion.js";
+import { ask, badge, button, field, h, link, note, select, table, update } from "./dom.js";
 import * as format from "./format.js";
-import { createKey } from "./key.js";
+import { createKey, editor } from "./key.js";
 import { needsLogin, needsPermission } from "./login.js";
-import { scan } from "./scan.js";
+import { scan, toPattern, withPrefix } from "./scan.js";
+import { tree } from "./tree.js";
 import { TYPES } from "./types.js";
 
 const PAGE = 100;
@@ -15,13 +17,14 @@ const SCANS_AT_ONCE = 200;
 
 export const databases = (page, chosen) => select([...Array(page.session.databases).keys()], chosen);
 
-async function rows(database, keys) {
+// The type, size and expiry of each key.
+export async function describe(database, keys) {
   const commands = keys.flatMap((key) => [["TYPE", key], ["MEMORY", "USAGE", key], ["PTTL", key]]);
   const replies = await readEach(database, commands);
-  return keys.map((key, at) => {
+  return keys.map((_, at) => {
     const [type, size, millis] = replies.slice(3 * at, 3 * at + 3);
     const kind = type.error ? badge(type.error.startsWith("NOPERM") ? "no permission" : "unavailable", "warn") : badge(type);
-    return [h("a", { href: link("key", { database, key }) }, show(key)), kind, format.size(size), format.expiry(millis)];
+    return [kind, format.size(size), format.expiry(millis)];
   });
 }
 
@@ -41,7 +44,8 @@ function results(page, query) {
         waiting.push(...(await walk.next()).filter((key) => !seen.has(key) && seen.add(key)));
       }
       const keys = waiting.sort().slice(0, PAGE);
-      shown.push(...await rows(query.database, keys));
+      const name = (key) => h("a", { href: link("key", { database: query.database, key }) }, show(key));
+      shown.push(...(await describe(query.database, keys)).map((cells, at) => [name(keys[at]), ...cells]));
       waiting.splice(0, keys.length);
     } finally {
       isLoading = false;
@@ -55,24 +59,45 @@ function results(page, query) {
   return [progress, list, more];
 }
 
+async function askForDeletion(page, database, prefix) {
+  const { content, values } = editor(["Prefix"], [prefix]);
+  const check = async () => {
+    if (values()[0] === "") throw new Error("Give a prefix. The console does not delete all keys at once.");
+  };
+  const hint = note("Each character stands for itself, also * and ?. The next step shows the keys, and deletes nothing yet.");
+  if (!await ask({ title: "Delete by prefix", content: [content, hint], verb: "Preview" }, check)) return;
+  if (await deleteByPrefix(page, database, values()[0])) page.go(location.hash);
+}
+
 export function keys(page) {
   if (page.session.user === null) return page.show("Keys", needsPermission(page, "keys"));
-  const { database = "0", text = "", type = "all" } = page.parameters;
+  const { database = "0", text = "", type = "all", view = "list", separator = ":", prefix = "" } = page.parameters;
   const controls = {
     text: h("input", { id: "search", type: "search", value: text, placeholder: "text, or a pattern such as user:*", autocapitalize: "none", spellcheck: "false" }),
     type: select(["all", ...Object.keys(TYPES)], type),
     database: databases(page, database),
+    view: select(["list", "tree"], view),
+    separator: h("input", { value: separator, size: 3, required: true, autocapitalize: "none" }),
   };
+  const address = (kept) => link("keys", { ...Object.fromEntries(Object.entries(controls).map(([name, it]) => [name, it.value])), ...kept });
+  // A text replaces the prefix of a folder.
+  const search = (focus) => page.go(address(prefix && !controls.text.value ? { prefix } : {}), focus);
   const onsubmit = (event) => {
     event.preventDefault();
-    page.go(link("keys", Object.entries(controls).map(([name, control]) => [name, control.value])), "#search");
+    search("#search");
   };
-  const pattern = fromText(/[*?[\\]/.test(text) ? text : text ? `*${text}*` : "*");
-  const create = () => createKey(page, Number(controls.database.value));
+  controls.view.id = "view";
+  controls.view.addEventListener("change", () => search("#view"));
+  const pattern = prefix ? withPrefix(prefix) : toPattern(fromText(text));
+  const query = { database: Number(database), pattern, type: type === "all" ? null : type };
+  const chosen = () => Number(controls.database.value);
   page.show("Keys",
     h("form", { class: "toolbar", role: "search", onsubmit },
       field("Name", controls.text), field("Type", controls.type), field("Database", controls.database),
-      h("button", { class: "primary" }, "Search"), page.session.logged_in && button("New key", create)),
+      field("View", controls.view), view === "tree" && field("Separator", controls.separator),
+      h("button", { class: "primary" }, "Search"),
+      page.session.logged_in && [button("New key", () => createKey(page, chosen())), button("Delete by prefix", () => askForDeletion(page, chosen(), prefix))]),
     !page.session.logged_in && needsLogin(),
-    results(page, { database: Number(database), pattern, type: type === "all" ? null : type }));
+    prefix !== "" && h("p", { class: "hint" }, "Keys that begin with ", show(prefix), " · ", h("a", { href: address() }, "All keys")),
+    view === "tree" ? tree(page, query, prefix, fromText(separator || ":")) : results(page, query));
 }

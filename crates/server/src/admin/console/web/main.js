@@ -2,15 +2,23 @@
 
 import { clients, slowLog } from "./activity.js";
 import { get, logOut } from "./api.js";
+import { backups } from "./backups.js";
 import { show } from "./bytes.js";
 import { announce, button, h, replace, update } from "./dom.js";
+import { events } from "./events.js";
+import { group, streams } from "./groups.js";
 import { key } from "./key.js";
 import { keys } from "./keys.js";
 import { topKeys } from "./largest.js";
 import { login, loginLink } from "./login.js";
 import { overview } from "./overview.js";
+import { prompt } from "./prompt.js";
 
-const PAGES = new Map(Object.entries({ overview, slow: slowLog, top: topKeys, clients, keys, key, login }));
+const PAGES = new Map(Object.entries({
+  overview, events, backups, slow: slowLog, top: topKeys, clients, keys, key, streams, group, prompt, login,
+}));
+// The tab of each page that has none of its own.
+const TABS = { key: "keys", group: "streams" };
 const REFRESH_MILLIS = 2000;
 
 const [main, problem, account, live] = ["main", "#problem", "#account", "#live"].map((it) => document.querySelector(it));
@@ -60,7 +68,7 @@ async function open(focus) {
   const name = PAGES.has(wanted) ? wanted : "overview";
   const page = context(Object.fromEntries(new URLSearchParams(query)), focus);
   for (const tab of document.querySelectorAll("nav a")) {
-    tab.ariaCurrent = tab.hash === `#${name === "key" ? "keys" : name}` ? "page" : null;
+    tab.ariaCurrent = tab.hash === `#${TABS[name] ?? name}` ? "page" : null;
   }
   const loadSession = async () => (page.session = await get("api/session"));
   await page.attempt(loadSession);

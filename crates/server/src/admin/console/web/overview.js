@@ -3,9 +3,14 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { clusterDetails, clusterProblems } from "./cluster.js";
-import { badge, facts, h, note, update } from "./dom.js";
+import { badge, facts, field, h, note, update } from "./dom.js";
+import { eventTable, missingNodes } from "./events.js";
 import * as format from "./format.js";
+import { combinedAt, historyReader, timeline, valueAt } from "./history.js";
 
+const NEWEST_EVENTS = 5;
+
+// Each line is a column of the history, and its name. Nodes are compared by the first line.
 const CHARTS = [
   { title: "Throughput", unit: format.rate, lines: [["commands", "commands"], ["reads", "reads"], ["writes", "writes"]] },
   { title: "Read latency", unit: format.micros, lines: [["read_p99", "p99"], ["read_p50", "median"]] },
@@ -28,13 +33,33 @@ function condition(status) {
   return badge("healthy", "good");
 }
 
-// `node` is this node in the status of its cluster, which leaves out the cluster's own keys.
-function summary(status, history, node) {
+// What the figures and charts of a cluster mean, by the choice of nodes.
+const SCOPES = {
+  all: "Rates and sizes are sums over all nodes, so each copy of the data counts. Latency and hit ratio are those of the worst node.",
+  each: "Each node has a line. Reads and writes count at the node to which their client is connected.",
+};
+
+// Each node reports the keys of its copies.
+function keysOf(cluster) {
+  if (!cluster) return ["–"];
+  const shards = cluster.shards.filter(({ shard }) => shard !== 0);
+  const hasAll = ({ id, sight }) => sight === "reachable" && shards.every(({ copies }) => copies.live.includes(id));
+  const complete = cluster.nodes.find(hasAll);
+  if (complete) return [format.count(complete.keys), "in the whole cluster"];
+  const sum = (numbers) => numbers.reduce((total, it) => total + it, 0);
+  const copies = sum(shards.map(({ voters }) => voters.length)) / shards.length;
+  return [format.count(Math.round(sum(cluster.nodes.map(({ keys }) => keys)) / copies)), "estimated from the copies"];
+}
+
+// `cluster` is the answer of CLUSTER STATUS, once it has arrived.
+function summary(status, nodes, cluster) {
   const problems = clusterProblems(status.cluster?.summary);
   if (status.trouble) problems.unshift(h("li", null, status.trouble.detail));
   const role = status.cluster ? `Node ${status.cluster.node ?? "without a cluster"}` : "Single server";
   const { store, clients } = status;
-  const newest = (column) => history[column].at(-1);
+  const end = timeline(nodes).at(-1);
+  const newest = (column) => combinedAt(nodes, column, end);
+  const answering = `${nodes.filter(({ problem }) => !problem).length} of ${format.counted(nodes.length, "node")}`;
   return [
     h("p", { class: "state" }, h("span", { role: "status" }, condition(status)), h("span", null,
       [role, ...status.addresses ?? [], `version ${status.version}`, `up ${format.span(status.uptime_seconds)}`].join(" · "))),
@@ -42,37 +67,67 @@ function summary(status, history, node) {
     store && facts([
       ["Commands", format.rate(newest("commands")), `${format.rate(newest("writes"))} are writes`],
       ["Write p99", format.micros(newest("write_p99")), `reads ${format.micros(newest("read_p99"))}`],
-      ["Keys", format.count(status.cluster ? node?.keys : store.keys), `${format.size(store.live_bytes)} of data`],
-      ["Memory", format.size(status.process.resident_bytes), `index ${format.size(store.index_bytes)}`],
+      status.cluster ? ["Keys", ...keysOf(cluster)]
+        : ["Keys", format.count(store.keys), `${format.size(store.live_bytes)} of data`],
+      ["Memory", format.size(newest("resident") ?? status.process.resident_bytes), `index ${format.size(newest("index") ?? store.index_bytes)}`],
       ["Hit ratio", format.percent(newest("hit_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
-      ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],
-      ["Clients", format.count(clients.connected), `of ${format.count(clients.most)}`],
+      status.cluster ? ["Disk", format.size(newest("log")), `${format.size(store.disk_free_bytes)} free here`]
+        : ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],
+      ["Clients", format.count(clients.connected), status.cluster ? "on this node" : `of ${format.count(clients.most)}`],
     ]),
-    store && note(status.cluster && "The figures and charts are those of this node. ", `Durability ${status.durability}.`),
+    store && note(status.cluster && `The figures are those of ${answering}. `, `Durability ${status.durability}.`),
   ];
 }
 
+// The lines of a chart. `scope` is "all", "each", or the id of a node.
+function linesOf({ lines }, nodes, scope, time) {
+  if (scope === "each") {
+    const line = (node) => ({ name: `node ${node.id}`, values: time.map((it) => valueAt(node, lines[0][0], it)) });
+    return nodes.toSorted((one, other) => one.id - other.id).map(line);
+  }
+  const chosen = nodes.filter(({ id }) => scope === "all" || scope === `${id}`);
+  return lines.map(([column, name]) => ({ name, values: time.map((it) => combinedAt(chosen, column, it)) }));
+}
+
 export function overview(page) {
-  const [top, cluster, waiting] = [h("div"), h("div"), h("div")];
-  const charts = CHARTS.map(chart);
-  page.show("Overview", top, cluster, h("h2", null, "Last hour"), waiting,
-    h("div", { class: "charts" }, charts.map((it) => it.element)));
-  let [isNode, node] = [false, undefined];
-  const showCluster = (status) => {
-    node = status.nodes.find(({ myself }) => myself);
-    return clusterDetails(status);
-  };
+  const [top, cluster, remarks, events] = [h("div"), h("div"), h("div"), h("div")];
+  const scope = h("select", { onchange: () => drawCharts() });
+  const choice = h("div", { hidden: true }, field("Nodes", scope));
+  const charts = CHARTS.map(({ title, unit }) => chart(title, unit));
+  const readHistory = historyReader();
+  let [isNode, clusterStatus, nodes] = [false, undefined, []];
+  page.show("Overview", top, cluster, h("div", { class: "heading" }, h("h2", null, "Last hour"), choice), remarks,
+    h("div", { class: "charts" }, charts.map((it) => it.element)),
+    h("div", { class: "heading" }, h("h2", null, "Newest events"), h("a", { href: "#events" }, "All events")), events);
+
+  function drawCharts() {
+    const option = (value, text) => h("option", { value }, text);
+    const ofNode = ({ id, problem }) => option(id, `node ${id}${problem ? " (missing)" : ""}`);
+    update(scope, option("all", "all together"), option("each", "side by side"), nodes.toSorted((one, other) => one.id - other.id).map(ofNode));
+    choice.hidden = nodes.length < 2;
+    const time = timeline(nodes);
+    update(remarks, missingNodes(nodes, "measurements"), time.length === 0 && note("The first measurement takes five seconds."),
+      nodes.length > 1 && scope.value in SCOPES && note(SCOPES[scope.value]));
+    charts.forEach((it, at) => it.show({
+      time, lines: linesOf(CHARTS[at], nodes, scope.value, time), detail: scope.value === "each" && CHARTS[at].lines[0][1],
+    }));
+  }
+
   const refreshCluster = async () =>
-    update(cluster, await get("api/cluster").then(showCluster, (error) => note(error.message)));
+    update(cluster, await get("api/cluster").then((it) => clusterDetails(clusterStatus = it), (error) => note(error.message)));
   page.live(async () => {
-    const [status, history] = await Promise.all([get("status"), get("api/history")]);
-    update(top, summary(status, history, node));
-    update(waiting, history.time.length === 0 && note("The first measurement takes five seconds."));
-    charts.forEach((it) => it.show(history));
+    const status = await get("status");
     // By itself, as a cluster without a majority answers slowly.
     if (status.cluster && !isNode) {
       isNode = true;
       page.live(refreshCluster);
     }
+    // A server that is starting has no history.
+    if (!status.store) return update(top, summary(status, [{ points: new Map() }]));
+    const [history, newest] = await Promise.all([readHistory(), get("api/events")]);
+    nodes = history;
+    update(top, summary(status, nodes, clusterStatus));
+    drawCharts();
+    update(events, eventTable(newest.events.slice(0, NEWEST_EVENTS), isNode));
   });
 }

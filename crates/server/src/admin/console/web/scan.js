@@ -4,6 +4,11 @@ import { get, run } from "./api.js";
 
 const COUNT = 500;
 
+// Text without the characters of a pattern finds all names that contain it.
+export const toPattern = (text) => (/[*?[\\]/.test(text) ? text : text ? `*${text}*` : "*");
+
+export const withPrefix = (prefix) => `${prefix.replace(/[*?[\]\\]/g, "\\$&")}*`;
+
 // The leader of each shard.
 async function leaders() {
   const shards = (await get("api/cluster")).shards.filter(({ shard }) => shard !== 0);

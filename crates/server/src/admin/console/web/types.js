@@ -1,16 +1,23 @@
 // The commands that read and change each type. The server allows only these: see allowed.rs.
 //
 // `page` is the command for a cursor, and `parse` turns its reply into rows and the next cursor.
+// `search` has these two for a pattern. Without it, `contains` gives the texts that a search compares.
 // A row has a value for each of `columns`. `add`, `edit` and `remove` return commands.
 
 import { MODULE_TYPES } from "./modules.js";
 
-const PAGE = 100;
 export const STRING_PAGE = 64 << 10;
 
-const pairs = (list) => list.flatMap((it, at) => (at % 2 === 0 ? [[it, list[at + 1]]] : []));
+export const pairs = (list) => list.flatMap((it, at) => (at % 2 === 0 ? [[it, list[at + 1]]] : []));
+const singles = (list) => list.map((it) => [it]);
 const scanned = (rows, cursor) => ({ rows, next: cursor === "0" ? null : cursor });
-const ranged = (rows, start, length) => ({ rows, next: start + PAGE < length ? start + PAGE : null });
+const ranged = (rows, start, length, count) => ({ rows, next: start + count < length ? start + count : null });
+
+const scanning = (command, toRows) => ({
+  first: "0",
+  page: (key, cursor, count, pattern = "*") => [command, key, cursor, "MATCH", pattern, "COUNT", count],
+  parse: ([cursor, list]) => scanned(toRows(list), cursor),
+});
 
 // Lists have no command that removes by index, so the item is first replaced by a unique one.
 function removeItem(key, [index]) {
@@ -27,17 +34,17 @@ export const TYPES = {
     edit: (key, [old], value) => [["SET", key, value, "IFEQ", old, "KEEPTTL"]],
   },
   hash: {
-    length: "HLEN", noun: "field", first: "0", columns: ["Field", "Value"], fields: ["Field", "Value"],
-    page: (key, cursor) => ["HSCAN", key, cursor, "COUNT", PAGE],
-    parse: ([cursor, list]) => scanned(pairs(list), cursor),
+    length: "HLEN", noun: "field", columns: ["Field", "Value"], fields: ["Field", "Value"],
+    ...scanning("HSCAN", pairs), search: scanning("HSCAN", pairs),
     add: (key, [field, value]) => [["HSET", key, field, value]],
     edit: (key, [field], value) => [["HSET", key, field, value]],
     remove: (key, [field]) => [["HDEL", key, field]],
   },
   list: {
     length: "LLEN", noun: "item", first: 0, columns: ["Index", "Value"], fields: ["Value"],
-    page: (key, start) => ["LRANGE", key, start, start + PAGE - 1],
-    parse: (items, start, length) => ranged(items.map((item, at) => [`${start + at}`, item]), start, length),
+    page: (key, start, count) => ["LRANGE", key, start, start + count - 1],
+    parse: (items, start, length, count) => ranged(items.map((item, at) => [`${start + at}`, item]), start, length, count),
+    contains: ([, item]) => [item],
     // Must return the row's value: an index names another item after a push or a pop.
     check: (key, [index]) => ["LINDEX", key, index],
     add: (key, [value]) => [["RPUSH", key, value]],
@@ -45,25 +52,26 @@ export const TYPES = {
     remove: removeItem,
   },
   set: {
-    length: "SCARD", noun: "member", first: "0", columns: ["Member"], fields: ["Member"],
-    page: (key, cursor) => ["SSCAN", key, cursor, "COUNT", PAGE],
-    parse: ([cursor, members]) => scanned(members.map((member) => [member]), cursor),
+    length: "SCARD", noun: "member", columns: ["Member"], fields: ["Member"],
+    ...scanning("SSCAN", singles), search: scanning("SSCAN", singles),
     add: (key, [member]) => [["SADD", key, member]],
     edit: (key, [old], member) => (old === member ? [] : [["MULTI"], ["SADD", key, member], ["SREM", key, old], ["EXEC"]]),
     remove: (key, [member]) => [["SREM", key, member]],
   },
   zset: {
     length: "ZCARD", noun: "member", first: 0, columns: ["Member", "Score"], fields: ["Member", "Score"],
-    page: (key, start) => ["ZRANGE", key, start, start + PAGE - 1, "WITHSCORES"],
-    parse: (list, start, length) => ranged(pairs(list), start, length),
+    page: (key, start, count) => ["ZRANGE", key, start, start + count - 1, "WITHSCORES"],
+    parse: (list, start, length, count) => ranged(pairs(list), start, length, count),
+    search: scanning("ZSCAN", pairs),
     add: (key, [member, score]) => [["ZADD", key, score.trim(), member]],
     edit: (key, [member], score) => [["ZADD", key, score.trim(), member]],
     remove: (key, [member]) => [["ZREM", key, member]],
   },
   stream: {
     length: "XLEN", noun: "message", first: "-", columns: ["Id", "Fields"], fields: ["Field", "Value"],
-    page: (key, start) => ["XRANGE", key, start, "+", "COUNT", PAGE + 1],
-    parse: (entries) => ({ rows: entries.slice(0, PAGE).map(([id, list]) => [id, pairs(list)]), next: entries[PAGE]?.[0] ?? null }),
+    page: (key, start, count) => ["XRANGE", key, start, "+", "COUNT", count + 1],
+    parse: (entries, _, __, count) => ({ rows: entries.slice(0, count).map(([id, list]) => [id, pairs(list)]), next: entries[count]?.[0] ?? null }),
+    contains: (row) => row.flat(2),
     add: (key, [field, value]) => [["XADD", key, "*", field, value]],
     remove: (key, [id]) => [["XDEL", key, id]],
   },

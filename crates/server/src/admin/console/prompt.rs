@@ -1,0 +1,115 @@
+//! `/api/prompt`: runs one line that a user has typed.
+//!
+//! ```text
+//!  { "database": 0, "line": "INCR \"a b\"" }  ─▶  { "reply": { "integer": "1" }, "is_of_node": false }
+//! ```
+//!
+//! The prompt reads and changes keys, and reports on the server. It does not administer the server,
+//! and runs nothing that outlasts a request: each line has a connection of its own.
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_resp::{Command, Value, split_inline};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::json;
+
+use super::access::Access;
+use super::allowed::Effect;
+use super::browser::Browser;
+use super::commands::MAX_BODY;
+use super::json::{self, Answer, Json, Refusal};
+use super::{Console, connection};
+use crate::command::registry;
+
+/// The commands without keys that the prompt runs. They change nothing, and show no password.
+const REPORTS: &str = "ping echo time info role lastsave dbsize scan keys randomkey \
+    command command|count command|docs command|info command|list command|getkeys \
+    command|getkeysandflags acl|whoami acl|cat client|list slowlog|get slowlog|len \
+    latency|latest latency|history latency|doctor latency|histogram memory|stats memory|doctor \
+    pubsub|channels pubsub|numsub pubsub|numpat pubsub|shardchannels pubsub|shardnumsub \
+    cluster|info cluster|nodes cluster|shards cluster|slots cluster|myid cluster|keyslot \
+    cluster|countkeysinslot cluster|getkeysinslot";
+
+const WAITS: &str = "The prompt runs no command that waits: an element could be lost when the \
+    request ends. Use the form that does not wait, such as LPOP, or XREAD without BLOCK.";
+const LISTENS: &str = "The prompt cannot receive messages. Use a client.";
+const HAS_STATE: &str = "Each line has a connection of its own, so the prompt runs no transaction \
+    and no command about its connection. Use a client.";
+const ADMINISTERS: &str = "The prompt runs only commands on named keys, and reports such as INFO. \
+    For scripts, messages and administration, use a client.";
+
+pub async fn run(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+    body: Body,
+) -> Answer {
+    let server = console.server()?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let login = access.required_login()?;
+    let body = json::read(body, MAX_BODY).await?;
+    let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
+    let request = json::parse(&body)?;
+    let database = access.select(&server.data.databases, &request["database"])?;
+    let mut words = Vec::new();
+    split_inline(&json::to_bytes(&request["line"])?, |word| words.push(word.to_vec()))
+        .map_err(|_| invalid("A quote is not closed, or no space follows it."))?;
+    let spec = registry::resolve(&words[..])
+        .ok_or_else(|| invalid("Unknown command. COMMAND LIST shows all names."))?;
+    let effect = effect(spec, &words).map_err(Refusal::forbidden)?;
+    access.check(effect)?;
+    let (login, command) = (Some((login, database)), Command::from_iter(&words));
+    let replies = connection::exchange(&server, &browser, login, &[command], effect).await?;
+    Ok(Json(json!({
+        "reply": replies.first().map(typed),
+        "is_of_node": spec.is_about_all_keys && server.data.is_sharded(),
+    })))
+}
+
+fn invalid(reason: &str) -> Refusal {
+    Refusal::new(StatusCode::BAD_REQUEST, reason)
+}
+
+/// The error says why the prompt does not run the command.
+fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
+    let name = spec.full_name;
+    // A command with subcommands, but without one, only answers with an error.
+    let is_container = registry::find_full(name.as_bytes()).is_some_and(|it| it.has_subcommands());
+    if REPORTS.split_whitespace().any(|it| it == name) || spec.name == "help" || is_container {
+        return Ok(Effect::Reads);
+    }
+    let waits = match name {
+        "xread" | "xreadgroup" => words.iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")),
+        _ => spec.flags.contains(Flags::BLOCKING),
+    };
+    let is_in = |categories| spec.categories.intersects(categories);
+    if waits {
+        Err(WAITS)
+    } else if spec.subscribes || name == "monitor" {
+        Err(LISTENS)
+    } else if is_in(Categories::ADMIN.with(Categories::SCRIPTING).with(Categories::PUBSUB)) {
+        Err(ADMINISTERS)
+    } else if is_in(Categories::TRANSACTION.with(Categories::CONNECTION)) {
+        Err(HAS_STATE)
+    } else if spec.key_specs.is_empty() {
+        Err(ADMINISTERS)
+    } else if spec.flags.contains(Flags::READONLY) {
+        Ok(Effect::Reads)
+    } else {
+        Ok(Effect::Writes)
+    }
+}
+
+/// A reply with its type. An integer is text, as JavaScript would round it.
+fn typed(reply: &Value) -> serde_json::Value {
+    match reply {
+        Value::Simple(text) => json!({ "status": text }),
+        Value::Integer(number) => json!({ "integer": number.to_string() }),
+        Value::Array(elements) => elements.iter().map(typed).collect(),
+        other => json::from_reply(other),
+    }
+}

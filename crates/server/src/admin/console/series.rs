@@ -1,0 +1,97 @@
+//! The measurements and events of one node, and their text between nodes.
+//!
+//! ```text
+//!  [ [point, …], [[time, tone, text, shards], …] ]
+//! ```
+//!
+//! Columns are only ever added at the end of a point, so nodes of two releases understand each other.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde_json::{Value, json};
+
+use super::events::Event;
+
+/// One hour.
+const MAX_POINTS: usize = 720;
+pub const MAX_EVENTS: usize = 500;
+
+/// The values of `history::COLUMNS`. A wait or a hit ratio is `None` if there was no request.
+pub type Point = Vec<Option<f64>>;
+
+type EventFields = (u64, String, String, BTreeSet<u16>);
+
+#[derive(Default)]
+pub struct Series {
+    /// The oldest first.
+    points: VecDeque<Point>,
+    pub events: VecDeque<Event>,
+}
+
+/// In seconds since 1970.
+fn time(point: &[Option<f64>]) -> u64 {
+    point.first().copied().flatten().unwrap_or(0.0) as u64
+}
+
+impl Series {
+    pub fn add_point(&mut self, point: Point) {
+        // The clock may have stepped back.
+        self.points.truncate(self.points.partition_point(|it| time(it) < time(&point)));
+        self.points.push_back(point);
+        self.points.drain(..self.points.len().saturating_sub(MAX_POINTS));
+    }
+
+    pub fn add_events(&mut self, events: impl IntoIterator<Item = Event>) {
+        for event in events {
+            if !self.events.contains(&event) {
+                self.events.push_back(event);
+            }
+        }
+        self.events.drain(..self.events.len().saturating_sub(MAX_EVENTS));
+    }
+
+    /// The time of the newest point, or 0.
+    pub fn end(&self) -> u64 {
+        self.points.back().map_or(0, |point| time(point))
+    }
+
+    pub fn points_since(&self, since: u64) -> Value {
+        self.points.iter().filter(|point| time(point) >= since).map(|point| json!(point)).collect()
+    }
+
+    /// The points and events from this second on.
+    pub fn encode(&self, since: u64) -> String {
+        let events = self.events.iter().filter(|event| event.time / 1000 >= since);
+        let events = events.map(|it| json!([it.time, it.tone, it.text, it.shards]));
+        json!([self.points_since(since), events.collect::<Value>()]).to_string()
+    }
+
+    /// Adds what [`encode`](Series::encode) has written.
+    pub fn extend(&mut self, encoded: &str) -> serde_json::Result<()> {
+        let (points, events): (Vec<Point>, Vec<EventFields>) = serde_json::from_str(encoded)?;
+        points.into_iter().for_each(|point| self.add_point(point));
+        let event = |(time, tone, text, shards)| Event { time, tone, text, shards };
+        self.add_events(events.into_iter().map(event));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_follows_the_last_hour_without_repeating_anything() {
+        let (mut own, mut copy) = (Series::default(), Series::default());
+        for second in 0..1000_u32 {
+            own.add_point(vec![Some(second.into()), None]);
+            let (time, tone, text) = (u64::from(second) * 1000, String::new(), String::new());
+            own.add_events([Event { time, tone, text, shards: BTreeSet::from([7]) }]);
+            if second % 111 == 0 {
+                copy.extend(&own.encode(copy.end())).unwrap();
+            }
+        }
+        assert_eq!((own.points.len(), time(&own.points[0]), own.events.len()), (720, 280, 500));
+        assert_eq!(copy.encode(0), own.encode(0));
+    }
+}
