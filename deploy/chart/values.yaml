@@ -14,7 +14,7 @@ clusterDomain: cluster.local
 commonLabels: {}
 commonAnnotations: {}
 
-# The image of deploy/Containerfile, in your registry.
+# The image of deploy/Containerfile, in your registry. Without one: that of deploy/image, loaded on the machines.
 image:
   registry: ""
   repository: aryavarth
@@ -25,7 +25,7 @@ image:
   # Names of secrets.
   pullSecrets: []
 
-# Settings of the server (docs/configuration.md), such as `maxmemory: 2gb`.
+# Settings of the server (docs/configuration.md), such as `maxmemory: 2Gi`. A hook checks them before pods change.
 config: {}
 # Further options of `aryavarth serve`.
 extraFlags: []
@@ -33,7 +33,7 @@ extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Starts a new Helm release with the keys of a backup (docs/backups.md). It has no effect once the release has data.
+# Starts a new Helm release with the keys of a backup (docs/backups.md). Only `helm install` restores; a volume that is lost later is not filled.
 restore:
   # The URL of `backup-to` or of `aryavarth backup`, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
   from: ""
@@ -44,7 +44,7 @@ restore:
 
 auth:
   enabled: true
-  # The password of the user `default`. Empty: generated at the installation, and kept by upgrades.
+  # The password of the user `default`. Empty: generated at the installation, and kept by upgrades and reinstallations.
   password: ""
   existingSecret: ""
   existingSecretPasswordKey: redis-password
@@ -59,7 +59,7 @@ auth:
 
 # These values apply to the architectures replication and cluster.
 cluster:
-  # The secret by which nodes accept each other. Empty: generated at the installation, and kept by upgrades.
+  # The secret by which nodes accept each other. Empty: generated and kept, as the password is.
   existingSecret: ""
   existingSecretKey: cluster-secret
   # A fixed number of shards for a new sharded cluster. 0: the number grows with the pods.

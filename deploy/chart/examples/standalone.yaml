@@ -7,7 +7,7 @@ auth:
     users:
       - {username: app, password: app secret, keys: "~app:*", commands: +@all -@admin -@dangerous}
 config:
-  maxmemory: 1gb
+  maxmemory: 1Gi
   maxmemory-policy: allkeys-lru
 persistence:
   size: 4Gi

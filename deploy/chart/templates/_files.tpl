@@ -42,6 +42,7 @@
 ARCHITECTURE={{ include "aryavarth.architecture" . }}
 NAME={{ include "aryavarth.fullname" . }}
 POD_DOMAIN={{ include "aryavarth.podDomain" . }}
+RESTORE_PERMIT={{ if .Values.persistence.enabled }}{{ include "aryavarth.fullname" . }}-restore.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
 HAS_LEADER_SERVICE={{ include "aryavarth.hasLeaderService" . }}
 SHUTDOWN_DELAY={{ int .Values.shutdownDelaySeconds }}
 INIT_OPTIONS='--replication-factor {{ int .Values.replicationFactor }}{{ with int .Values.cluster.shards }} --shards {{ . }}{{ end }}'

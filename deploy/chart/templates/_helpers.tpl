@@ -75,7 +75,7 @@ imagePullPolicy: {{ $image.pullPolicy }}
 securityContext: {{ .Values.containerSecurityContext.enabled | ternary (omit .Values.containerSecurityContext "enabled") dict | toJson }}
 {{- end -}}
 
-{{/* What the pods of the servers and of the hook have in common. */}}
+{{/* What the pods of the servers and of the jobs have in common. */}}
 {{- define "aryavarth.pod" -}}
 automountServiceAccountToken: false
 # The server reads each variable that begins with ARYAVARTH_ as a setting.
@@ -98,4 +98,29 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ . }}
 {{- end }}
+{{- end -}}
+
+{{/* What the pod templates of jobs have in common. Takes `root` and `component`. The keys of the container follow it. */}}
+{{- define "aryavarth.jobPod" -}}
+{{- $labels := set (include "aryavarth.releaseLabels" .root | fromYaml) "app.kubernetes.io/component" .component -}}
+metadata:
+  labels: {{- merge $labels .root.Values.commonLabels | toYaml | nindent 4 }}
+spec:
+  {{- include "aryavarth.pod" .root | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    - name: {{ .component }}
+      {{- include "aryavarth.image" .root | nindent 6 }}
+      {{- include "aryavarth.containerSecurity" .root | nindent 6 }}
+      terminationMessagePolicy: FallbackToLogsOnError
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {cpu: 500m, memory: 128Mi}
+{{- end -}}
+
+{{/* The annotations of a hook for these events. Helm 3.18 and later print the log of a failed one. */}}
+{{- define "aryavarth.hook" -}}
+helm.sh/hook: {{ . }}
+helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+helm.sh/hook-output-log-policy: hook-failed
 {{- end -}}

@@ -39,9 +39,29 @@
 {{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.enabled) -}}
   {{- fail "metrics.serviceMonitor.enabled needs metrics.enabled" -}}
 {{- end -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "aryavarth.fullname" .) -}}
+{{- $name := include "aryavarth.fullname" . -}}
+{{- $namespace := .Release.Namespace -}}
+{{- with lookup "apps/v1" "StatefulSet" $namespace $name -}}
   {{- $installed := dig "metadata" "annotations" "aryavarth/architecture" $architecture . -}}
   {{- if not (has $installed (list $architecture "standalone")) -}}
-    {{- fail (printf "the architecture cannot change from %s to %s: install another release, and copy the data" $installed $architecture) -}}
+    {{- /* A server refuses a volume of another architecture. So the installed one may be the mistake, unless a pod serves with it. */ -}}
+    {{- range until (int .spec.replicas) -}}
+      {{- $pod := lookup "v1" "Pod" $namespace (printf "%s-%d" $name .) -}}
+      {{- $serves := dig "metadata" "annotations" "aryavarth/architecture" $installed $pod -}}
+      {{- range dig "status" "conditions" list $pod -}}
+        {{- if and (eq .type "Ready") (eq .status "True") (ne $serves $architecture) -}}
+          {{- fail (printf "the architecture cannot change from %s to %s: install another release, and copy the data" $serves $architecture) -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+    {{- if not $.Values.architecture -}}
+      {{- fail (printf "the architecture would change from %s to %s: set architecture to that of the volumes" $installed $architecture) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Release.IsInstall (not .Values.architecture) (ne $architecture "standalone") -}}
+  {{- /* The first pod would found a cluster with the keys of this volume, which cannot be undone. */ -}}
+  {{- if and (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-0" $name)) (not (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-1" $name))) -}}
+    {{- fail (printf "the claim data-%s-0 is left from a standalone server: set replicas to 1, or set architecture to convert it" $name) -}}
   {{- end -}}
 {{- end -}}

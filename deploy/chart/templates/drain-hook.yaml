@@ -1,5 +1,5 @@
 {{- if include "aryavarth.isClustered" . }}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $hook := include "aryavarth.hook" "pre-upgrade,pre-rollback" | fromYaml }}
 # It runs before Helm changes anything, so it gets the scripts and the secrets of the running pods. These are optional:
 # an upgrade may be about to create them, and Argo CD also runs the hook before the first installation.
 apiVersion: batch/v1
@@ -9,16 +9,7 @@ spec:
   backoffLimit: 1
   activeDeadlineSeconds: {{ int .Values.cluster.drainTimeoutSeconds }}
   template:
-    metadata:
-      {{- $labels := set (include "aryavarth.releaseLabels" . | fromYaml) "app.kubernetes.io/component" "drain" }}
-      labels: {{- merge $labels .Values.commonLabels | toYaml | nindent 8 }}
-    spec:
-      {{- include "aryavarth.pod" . | nindent 6 }}
-      restartPolicy: Never
-      containers:
-        - name: drain
-          {{- include "aryavarth.image" . | nindent 10 }}
-          {{- include "aryavarth.containerSecurity" . | nindent 10 }}
+    {{- include "aryavarth.jobPod" (dict "root" . "component" "drain") | nindent 4 }}
           command: [sh, -c, "[ ! -f /chart/drain ] || exec /chart/drain {{ int .Values.replicas }}"]
           {{- if .Values.auth.enabled }}
           env:
@@ -28,9 +19,6 @@ spec:
                   {{- include "aryavarth.passwordKey" . | nindent 18 }}
                   optional: true
           {{- end }}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {cpu: 500m, memory: 128Mi}
           volumeMounts:
             - {name: chart, mountPath: /chart}
             {{- if .Values.tls.enabled }}

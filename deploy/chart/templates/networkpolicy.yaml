@@ -16,7 +16,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{ toJson (dict (print (include "aryavarth.fullname" .) "-client") "true") }}
-        # The nodes and the hook.
+        # The nodes and the jobs.
         - podSelector:
             matchLabels: {{- include "aryavarth.releaseLabels" . | nindent 14 }}
       {{- end }}

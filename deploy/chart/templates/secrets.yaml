@@ -10,10 +10,12 @@
   {{- $_ := set $data $key (get $installed $key | default (randAlphaNum 48 | b64enc)) -}}
 {{- end -}}
 {{- if $data }}
+{{- /* The volumes outlive the release, so their secrets do, too. */}}
+{{- $kept := .Values.persistence.enabled | ternary (dict "helm.sh/resource-policy" "keep") dict }}
 apiVersion: v1
 kind: Secret
-metadata: {{- include "aryavarth.metadata" (dict "root" .) | nindent 2 }}
-data: {{- toYaml $data | nindent 2 }}
+metadata: {{- include "aryavarth.metadata" (dict "root" . "annotations" $kept) | nindent 2 }}
+data: {{- merge $data $installed | toYaml | nindent 2 }}
 {{- end }}
 {{- if and $auth.acl.enabled (not $auth.acl.userSecret) }}
 ---

@@ -16,6 +16,7 @@ spec:
     metadata:
       labels: {{- merge (dict) $selector .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       annotations:
+        aryavarth/architecture: {{ include "aryavarth.architecture" . }}
         checksum/files: {{ include "aryavarth.files" . | sha256sum }}
         {{- with .Values.auth.password }}
         # The server reads the password only at its start.
@@ -61,6 +62,7 @@ spec:
           {{- include "aryavarth.image" $ | nindent 10 }}
           {{- include "aryavarth.containerSecurity" $ | nindent 10 }}
           command: [/chart/restore, {{ quote . }}{{ with $.Values.restore.until }}, --until, {{ quote . }}{{ end }}{{ with $.Values.restore.history }}, --history, {{ quote . }}{{ end }}]
+          terminationMessagePolicy: FallbackToLogsOnError
           env: {{- include "aryavarth.environment" $ | trim | nindent 12 }}
           resources: {{ toJson $.Values.resources }}
           volumeMounts: {{- include "aryavarth.mounts" $ | trim | nindent 12 }}
@@ -80,6 +82,7 @@ spec:
           {{- include "aryavarth.image" . | nindent 10 }}
           {{- include "aryavarth.containerSecurity" . | nindent 10 }}
           command: [/chart/start]
+          terminationMessagePolicy: FallbackToLogsOnError
           {{- with .Values.extraFlags }}
           args: {{ toStrings . | toJson }}
           {{- end }}

@@ -1,15 +1,11 @@
 """Clients that hide as little as possible, and a writer that records what they see."""
 import os
 import ssl
-import sys
 import time
-from pathlib import Path
 
+import resp
+from resp import ErrorReply
 from support import spawn, until
-
-sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
-import resp  # noqa: E402
-from resp import ErrorReply  # noqa: E402
 
 TIMEOUT = 30
 
@@ -37,8 +33,8 @@ class Connection(resp.Connection):
 class Client:
     """Follows MOVED, and connects again if the server closes the connection. Failures reach the caller."""
 
-    def __init__(self, find_address, login=(), tls=None):
-        self.find_address, self.login, self.tls = find_address, login, tls
+    def __init__(self, find_address, login=(), tls=None, needs_leader=False):
+        self.find_address, self.login, self.tls, self.needs_leader = find_address, login, tls, needs_leader
         self.connection = None
 
     def ask(self, *words):
@@ -60,6 +56,10 @@ class Client:
                 if kind == "MOVED":
                     host, port = details[1].split(":")
                     address = host, int(port)
+            except ConnectionRefusedError:
+                # The service of the leader has no pod until a leader has labelled its own.
+                if not (self.needs_leader and is_overloaded()) or time.monotonic() > deadline:
+                    raise
             except Closed:
                 if time.monotonic() > deadline:
                     raise

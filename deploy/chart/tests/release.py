@@ -3,21 +3,28 @@ import base64
 import contextlib
 import json
 import ssl
+import subprocess
 import time
+from pathlib import Path
 
 from clients import Client, Writer
+from kubernetes import Pod
 from support import CHART, TIMEOUT, certify, run, until
 
 NAME = "kv-aryavarth"
-# Only to save time.
-QUICK = ["--set", "minReadySeconds=1,readinessProbe.periodSeconds=1,readinessProbe.failureThreshold=6,startupProbe.periodSeconds=1"]
+# To save time, and to fit all pods on one node.
+QUICK = ["--set", "minReadySeconds=1,readinessProbe.periodSeconds=1,readinessProbe.failureThreshold=6,startupProbe.periodSeconds=1",
+         "--set", "resources.requests.cpu=50m,resources.requests.memory=64Mi,leaderService.resources.requests.cpu=50m",
+         "--set", "podAntiAffinityPreset=soft,persistence.storageClass=local"]
 
 
 class Release:
-    def __init__(self, namespace, api, kubelet, scratch):
-        self.namespace, self.api, self.kubelet = namespace, api, kubelet
+    def __init__(self, namespace, api, scratch):
+        self.namespace, self.api = namespace, api
         self.certificates = scratch / f"certificates-{namespace}"
         self.tls, self.writers = None, []
+        # The pods that a scenario has killed, or has given wrong values.
+        self.harmed = set()
 
     def play(self, scenario):
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -29,28 +36,37 @@ class Release:
                 writer.stop()
         for writer in self.writers:
             assert not (lost := writer.lost_writes()), f"the writer {writer.tag} has lost the writes {lost}"
-        incidents = [incident for pod in self.all_pods() for container in pod.containers for incident in container.incidents]
-        assert not incidents, incidents
+        assert not (incidents := self.incidents()), incidents
+
+    def incidents(self):
+        """Restarts of containers and failed `preStop` hooks that the scenario has not caused."""
+        events = [event for event in self.list("events") if event["involvedObject"].get("uid") not in self.harmed]
+        return [f"{event['involvedObject']['name']}: {event['message']}" for event in events
+                if event["reason"] in ("BackOff", "FailedPreStopHook") or (event["reason"] == "Started" and event["count"] > 1)]
 
     def logs(self):
-        return "\n".join(f"--- {pod.name}\n" + "\n".join(pod.log.read_text(errors="replace").splitlines()[-25:])
-                         for pod in self.all_pods())
+        files = sorted(Path("/var/log/pods").glob(f"{self.namespace}_*/*/*.log"))
+        warnings = [f"{event['involvedObject']['name']}: {event['message']}" for event in self.list("events") if event["type"] == "Warning"]
+        return "\n".join([line for file in files for line in [f"--- {file}", *file.read_text(errors="replace").splitlines()[-20:]]]
+                         + ["--- warnings", *warnings[-20:]])
+
+    def remove(self):
+        self.api.call("DELETE", f"/api/v1/namespaces/{self.namespace}")
 
     # --- Helm and Kubernetes ---
 
     def helm(self, *words, waits=True):
         return run("helm", "--namespace", self.namespace, *words, *["--wait"] * waits, f"--timeout={TIMEOUT}s")
 
-    def install(self, example, values=None):
-        others = [word for name, value in (values or {}).items() for word in ("--set-json", f"{name}={json.dumps(value)}")]
-        return self.helm("install", "kv", CHART, "--values", CHART / "examples" / f"{example}.yaml", *QUICK, *others)
+    def install(self, example, values=None, *options, waits=True):
+        """Without an example, the defaults of the chart apply."""
+        file = ["--values", CHART / "examples" / f"{example}.yaml"] if example else []
+        others = [word for key, value in (values or {}).items() for word in ("--set-json", f"{key}={json.dumps(value)}")]
+        return self.helm("install", "kv", CHART, *file, *QUICK, *others, *options, waits=waits)
 
-    def uninstall_with_volumes(self):
-        pods = list(self.pods().values())
+    def uninstall(self):
         self.helm("uninstall", "kv", waits=False)
-        until("all pods have ended", lambda: all(pod.has_ended for pod in pods))
-        for pod in pods:
-            pod.volumes["data"].rename(pod.volumes["data"].with_name(f"lost-{pod.uid}"))
+        until("all pods have ended", lambda: not self.pods())
 
     def upgrade(self, values, waits=True):
         return self.helm("upgrade", "kv", CHART, "--reuse-values", "--set", values, waits=waits)
@@ -58,9 +74,18 @@ class Release:
     def resource(self, path, group="api/v1"):
         return f"/{group}/namespaces/{self.namespace}/{path}"
 
+    def list(self, kind, group="api/v1"):
+        return self.api.call("GET", self.resource(kind, group))["items"]
+
+    def endpoints(self, service):
+        """The ready endpoints of a service, each with its ports by name."""
+        slices = self.list(f"endpointslices?labelSelector=kubernetes.io/service-name={service}", "apis/discovery.k8s.io/v1")
+        return [(endpoint, {port["name"]: port["port"] for port in part["ports"]})
+                for part in slices for endpoint in part["endpoints"] or [] if endpoint["conditions"]["ready"]]
+
     def put_secret(self, name, data):
         secret = {"metadata": {"name": name}, "stringData": data}
-        exists = (self.namespace, name) in self.kubelet.sources["secret"]
+        exists = any(it["metadata"]["name"] == name for it in self.list("secrets"))
         self.api.call(*(("PUT", self.resource(f"secrets/{name}")) if exists else ("POST", self.resource("secrets"))), secret)
 
     def generated_password(self):
@@ -74,31 +99,49 @@ class Release:
         self.tls = self.tls or ssl.create_default_context(cadata=files["ca.crt"])
         return ssl.PEM_cert_to_DER_cert(files["tls.crt"])
 
-    def all_pods(self):
-        return [pod for pod in list(self.kubelet.pods.values()) if pod.namespace == self.namespace]
-
     def pods(self):
-        """The running pods of the servers, by name."""
-        return {pod.name: pod for pod in self.all_pods() if not pod.has_ended and "hostname" in pod.spec}
+        """The pods of the servers, by name."""
+        return {pod.name: pod for pod in map(Pod, self.list("pods")) if pod.is_server}
 
-    def lose(self, name, with_volume=False):
-        pod = self.pods()[name]
-        pod.lose()
-        # The controller creates the next pod when this one has ended.
-        if with_volume:
-            volume = pod.volumes["data"]
-            volume.rename(volume.with_name(f"lost-{pod.uid}"))
-        until(f"{name} is replaced", lambda: self.pods().get(name, pod) is not pod)
+    def uids(self):
+        return {name: pod.uid for name, pod in self.pods().items()}
+
+    def delete_claim(self, pod):
+        self.api.call("DELETE", self.resource(f"persistentvolumeclaims/data-{pod}"))
+
+    def lose(self, *names, with_volume=False):
+        """Ends pods without a graceful shutdown, and waits for their successors."""
+        pods = [self.pods()[name] for name in names]
+        self.harmed.update(pod.uid for pod in pods)
+        # The kubelet would restart the containers of a pod that is not deleted yet.
+        for pod in pods:
+            pod.signal("SIGSTOP")
+        for pod in pods:
+            if with_volume:
+                self.delete_claim(pod.name)
+            self.api.call("DELETE", self.resource(f"pods/{pod.name}"))
+            pod.signal("SIGKILL")
+        for pod in pods:
+            until(f"{pod.name} is replaced", lambda: self.uids().get(pod.name, pod.uid) != pod.uid)
 
     @contextlib.contextmanager
     def down(self, *names):
-        """The pods are lost, and their successors do not start."""
-        keys = {(self.namespace, name) for name in names}
-        self.kubelet.stalled.update(keys)
-        for name in names:
-            self.lose(name)
+        """The pods are lost, and their successors cannot mount the volumes."""
+        claims = [self.api.call("GET", self.resource(f"persistentvolumeclaims/data-{name}")) for name in names]
+        folders = [Path("/var/lib/volumes", claim["spec"]["volumeName"]) for claim in claims]
+        for folder in folders:
+            folder.rename(folder.with_suffix(".away"))
+        self.lose(*names)
         yield
-        self.kubelet.stalled.difference_update(keys)
+        for folder in folders:
+            folder.with_suffix(".away").rename(folder)
+
+    def execute(self, pod, *command):
+        return subprocess.run(["kubectl", "--namespace", self.namespace, "exec", pod, "--", *command],
+                              capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+    def log(self, pod):
+        return run("kubectl", "--namespace", self.namespace, "logs", pod)
 
     # --- the servers ---
 
@@ -106,11 +149,11 @@ class Release:
         return f"{name}.{self.namespace}.svc.cluster.local"
 
     def client(self, login, name=NAME):
-        return Client(lambda: (self.host(name), 6379), login, self.tls)
+        return Client(lambda: (self.host(name), 6379), login, self.tls, needs_leader=name.endswith("-leader"))
 
     def operate(self, *words):
         """Runs `aryavarth cluster` in the first pod."""
-        done = self.pods()[f"{NAME}-0"].containers[0].execute("/chart/aryavarth", "cluster", *words, "--json")
+        done = self.execute(f"{NAME}-0", "/chart/aryavarth", "cluster", *words, "--json")
         assert done.stdout, done.stderr
         return json.loads(done.stdout)
 
@@ -123,7 +166,7 @@ class Release:
 
         def complete():
             pods = self.pods()
-            assert set(pods) == names and all(pod.reported == ("Running", True) for pod in pods.values()), "pods not ready"
+            assert set(pods) == names and all(pod.is_ready for pod in pods.values()), "pods not ready"
             status = self.status()
             nodes = sorted((pod_of(node), node["state"], node["sight"]) for node in status["nodes"])
             assert nodes == sorted((name, "active", "reachable") for name in names), nodes
@@ -131,6 +174,12 @@ class Release:
             return status
 
         return until(f"the cluster has {count} nodes", complete)
+
+    def await_unreachable(self):
+        until("the cluster misses a node", lambda: any(node["sight"] != "reachable" for node in self.status()["nodes"]))
+
+    def ask(self, login, *command):
+        return until("the service answers", lambda: [self.client(login).ask(*command)])[0]
 
     def write(self, **clients):
         # The services learn of ready pods later than Helm does.

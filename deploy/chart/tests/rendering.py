@@ -5,7 +5,7 @@ from pathlib import Path
 
 import kubernetes_validate
 import yaml
-from support import CHART, refusal, run
+from support import CHART, matches, refusal, run
 
 # The oldest version that Chart.yaml allows, and a recent one.
 VERSIONS = ["1.28", "1.35"]
@@ -72,6 +72,27 @@ def wrong_values_are_refused():
         assert reason in error.partition("failed:")[2], error
 
 
+def the_network_policy_opens_only_what_is_needed():
+    """The node of the scenarios enforces no policy."""
+
+    def open_ports(labels, values):
+        rendered = run("helm", "template", "kv", CHART, "--show-only", "templates/networkpolicy.yaml", "--set", values)
+        rules = yaml.safe_load(rendered)["spec"]["ingress"]
+        admits = lambda rule: "from" not in rule or any(matches(peer["podSelector"], {"metadata": {"labels": labels}}) for peer in rule["from"])
+        return {port["port"] for rule in rules if admits(rule) for port in rule["ports"]}
+
+    closed = "architecture=cluster,networkPolicy.allowExternal=false"
+    pods = {manifest["metadata"]["name"]: manifest["spec"]["template"]["metadata"]["labels"]
+            for manifest in yaml.safe_load_all(run("helm", "template", "kv", CHART, "--set", f"{closed},restore.from=s3://a/b"))
+            if manifest and manifest["kind"] in ("StatefulSet", "Job")}
+    assert open_ports({}, closed) == set()
+    assert open_ports(pods["kv-aryavarth"], closed) == {6379, 16379}
+    for labels in {"kv-aryavarth-client": "true"}, pods["kv-aryavarth-drain"], pods["kv-aryavarth-restore"]:
+        assert open_ports(labels, closed) == {6379}, labels
+    assert open_ports({}, "replicas=3") == {6379, 26379}
+    assert open_ports({}, "metrics.enabled=true") == {6379, 9121, 26379}
+
+
 def the_package_has_no_tests():
     run("helm", "lint", "--strict", CHART)
     with tempfile.TemporaryDirectory() as folder:
@@ -81,4 +102,5 @@ def the_package_has_no_tests():
     assert names == {".helmignore", "Chart.yaml", "scripts", "templates", "values.schema.json", "values.yaml"}, names
 
 
-CHECKS = [rendered_manifests_fit_the_schemas, wrong_values_are_refused, the_package_has_no_tests]
+CHECKS = [rendered_manifests_fit_the_schemas, wrong_values_are_refused, the_network_policy_opens_only_what_is_needed,
+          the_package_has_no_tests]

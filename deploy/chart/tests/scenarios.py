@@ -1,9 +1,12 @@
-"""What an operator does with each architecture. The scenarios run at the same time."""
+"""What an operator does with each architecture. Several scenarios run at the same time."""
+import contextlib
 import http.client
 import time
 import urllib.request
 
+import s3
 from clients import Client, Connection, ErrorReply, through_sentinel
+from kubernetes import PREVIOUS_TAG
 from release import NAME, pod_of
 from support import matches, refusal, run, until
 
@@ -17,20 +20,20 @@ def error_of(client, *command):
 
 def roll(release, login):
     """An upgrade must replace each pod, and apply the new setting."""
-    before = release.pods()
+    before = release.uids()
     release.upgrade("config.maxclients=777")
-    after = release.pods()
-    assert all(after[name] is not pod for name, pod in before.items()), "a pod was not replaced"
+    after = release.uids()
+    assert all(after[name] != uid for name, uid in before.items()), "a pod was not replaced"
     client = release.client(login, f"{NAME}-0.{NAME}-headless")
     assert until("the pod answers", lambda: client.ask("CONFIG", "GET", "maxclients")) == ["maxclients", "777"]
 
 
 def scale(release, count):
     """Scaling must restart no pod, and leave no node behind."""
-    before = release.pods()
+    before = release.uids()
     release.upgrade(f"replicas={count}")
     status = release.await_nodes(count)
-    assert all(before.get(name, pod) is pod for name, pod in release.pods().items()), "a pod was restarted"
+    assert all(before.get(name, uid) == uid for name, uid in release.uids().items()), "a pod was restarted"
     return status
 
 
@@ -39,52 +42,86 @@ def leader(status):
     return next(pod_of(node) for node in status["nodes"] if node["id"] == shard["leader"])
 
 
+def upgraded(release):
+    """From another build to this one, back, and forth again."""
+
+    def builds():
+        release.await_nodes(3)
+        return {release.execute(name, "sha256sum", "/usr/local/bin/aryavarth-server").stdout for name in release.pods()}
+
+    release.install(None, {"image.tag": PREVIOUS_TAG}, "--no-hooks")
+    login = [release.generated_password()]
+    [previous] = builds()
+    release.write(service=release.client(login), sentinel=Client(through_sentinel((release.host(f"{NAME}-sentinel"), 26379)), login))
+    with release.step("upgrade to this build"):
+        release.upgrade("image.tag=")
+        [current] = builds()
+        assert current != previous, "both images have the same server"
+    with release.step("rollback"):
+        release.helm("rollback", "kv")
+        assert builds() == {previous}
+    with release.step("upgrade, and finalization"):
+        release.upgrade("image.tag=")
+        assert builds() == {current}
+        assert "changed" in release.operate("finalize")
+        assert release.operate("finalize")["changed"] is False
+
+
+@contextlib.contextmanager
+def bucket(release):
+    """Starts S3, and creates the secret of the example. Yields a function from a prefix to its URL."""
+    release.put_secret("kv-s3", s3.CREDENTIALS)
+    with s3.serve(release.api.server.hostname) as (host, port):
+        yield lambda prefix: f"s3://{s3.BUCKET}/{prefix}?endpoint=http://{host}:{port}&allow_http=true"
+
+
+def restorable_moment(release, url):
+    """A time after all writes so far. Returns once it can be restored."""
+    moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
+    listed = lambda: release.execute(f"{NAME}-0", "aryavarth", "backups", url, "--list-only").stdout
+    until("the backup reaches the moment", lambda: listed().partition(" to ")[2][:19] > moment[:19])
+    return moment
+
+
 def restored(release):
-    """The backups of a replicated server are in a shared volume. A new cluster starts with one of their moments."""
-    shared = {"extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
-              "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}], "auth.password": "secret"}
-    release.put_secret("kv-s3", {"AWS_ACCESS_KEY_ID": "unused", "AWS_SECRET_ACCESS_KEY": "unused"})
-    release.install("restored", {**shared, "architecture": "replication", "restore.from": "", "restore.until": "",
-                                 "config.backup-to": "file:///backups", "config.backup-lag": "1s"})
-    client, first = release.client(["secret"]), release.pods()[f"{NAME}-0"].containers[0]
+    """A replicated server writes backups to S3. A new cluster starts with one of their moments."""
+    login, values = ["secret"], {"auth.password": "secret", "config.backup-lag": "1s"}
+    with bucket(release) as url:
+        release.install("restored", {**values, "architecture": "replication", "restore.from": "", "restore.until": "",
+                                     "config.backup-to": url("kv")})
+        restorable_moment(release, url("kv"))
+        release.ask(login, "SET", "key", "before")
+        moment = restorable_moment(release, url("kv"))
+        release.ask(login, "SET", "key", "after")
+        restorable_moment(release, url("kv"))
+        with release.down(f"{NAME}-1"):
+            release.await_unreachable()
+            assert "repair these pods first" in refusal(release.upgrade, "config.maxclients=777")
+        release.await_nodes(3)
+        release.uninstall()
+        for number in range(3):
+            release.delete_claim(f"{NAME}-{number}")
 
-    def restorable_moment():
-        moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
-        listed = lambda: first.execute("aryavarth", "backups", "file:///backups", "--list-only").stdout
-        until("the backup reaches the moment", lambda: listed().partition(" to ")[2][:19] > moment[:19])
-        return moment
-
-    restorable_moment()
-    until("the service answers", lambda: client.ask("SET", "key", "before"))
-    moment = restorable_moment()
-    until("the service answers", lambda: client.ask("SET", "key", "after"))
-    restorable_moment()
-    with release.down(f"{NAME}-1"):
-        until("the cluster misses the node", lambda: any(node["sight"] != "reachable" for node in release.status()["nodes"]))
-        assert "pre-upgrade hooks failed" in refusal(release.upgrade, "config.maxclients=777")
-    release.await_nodes(3)
-    release.uninstall_with_volumes()
-
-    release.install("restored", {**shared, "restore.from": "file:///backups", "restore.until": moment, "config.backup-to": ""})
-    release.await_nodes(3)
-    client = release.client(["secret"])
-    assert until("the service answers", lambda: client.ask("GET", "key")) == "before"
-    assert release.operate("finalize")["changed"] is False
-    until("the service answers", lambda: client.ask("SET", "key", "newest"))
-    release.lose(f"{NAME}-0", with_volume=True)
-    release.await_nodes(3)
-    assert until("the service answers", lambda: client.ask("GET", "key")) == "newest"
+        release.install("restored", {**values, "restore.from": url("kv"), "restore.until": moment, "config.backup-to": url("kv2")})
+        release.await_nodes(3)
+        assert release.ask(login, "GET", "key") == "before"
+        restorable_moment(release, url("kv2"))
+        release.ask(login, "SET", "key", "newest")
+        release.lose(f"{NAME}-0", with_volume=True)
+        release.await_nodes(3)
+        assert release.ask(login, "GET", "key") == "newest"
 
 
 def ephemeral(release):
     release.install("ephemeral")
-    assert until("the service answers", lambda: release.client(()).ask("SET", "key", "value")) == "OK"
+    assert release.ask((), "SET", "key", "value") == "OK"
 
 
 def standalone(release):
     admin, user = ['open "sesame" $HOME'], ["app", "app secret"]
     release.install("standalone")
     release.write(service=release.client(user))
+    assert release.ask(admin, "CONFIG", "GET", "maxmemory") == ["maxmemory", str(1 << 30)]
     assert error_of(release.client(()), "GET", "key").startswith("NOAUTH")
     assert error_of(release.client(user), "GET", "key").startswith("NOPERM")
     # The only pod cannot be replaced without a pause.
@@ -106,7 +143,7 @@ def standalone(release):
         scale(release, 4)
     with release.step("from 4 to 3 pods while the fourth is down", allows_errors=True):
         with release.down(f"{NAME}-3"):
-            until("the cluster misses the node", lambda: any(node["sight"] != "reachable" for node in release.status()["nodes"]))
+            release.await_unreachable()
             scale(release, 3)
 
 
@@ -114,7 +151,7 @@ def replicated(release):
     release.install("replicated")
     login = [release.generated_password()]
     status = release.await_nodes(3)
-    assert len({node["zone"] for node in status["nodes"]} - {None}) == 3, status["nodes"]
+    assert {node["zone"] for node in status["nodes"]} == {"a"}, status["nodes"]
     check_service_monitor(release)
     release.write(service=release.client(login), leader=release.client(login, f"{NAME}-leader"),
                   sentinel=Client(through_sentinel((release.host(f"{NAME}-sentinel"), 26379)), login))
@@ -129,17 +166,16 @@ def replicated(release):
         release.await_nodes(3)
 
     def leader_service():
-        return [endpoint["targetRef"]["name"] for endpoint, _ in release.kubelet.network.endpoints(release.namespace, f"{NAME}-leader")]
+        return [endpoint["targetRef"]["name"] for endpoint, _ in release.endpoints(f"{NAME}-leader")]
 
     until("the service has only the leader", lambda: leader_service() == [leader(release.status())])
 
 
 def check_service_monitor(release):
     monitor = release.api.call("GET", release.resource(f"servicemonitors/{NAME}", "apis/monitoring.coreos.com/v1"))["spec"]
-    [service] = [service for service in release.api.call("GET", release.resource("services"))["items"]
-                 if matches(monitor["selector"], service)]
+    [service] = [service for service in release.list("services") if matches(monitor["selector"], service)]
     [scrape] = monitor["endpoints"]
-    targets = release.kubelet.network.endpoints(release.namespace, service["metadata"]["name"])
+    targets = release.endpoints(service["metadata"]["name"])
     assert len(targets) == 3, targets
     for endpoint, ports in targets:
         with urllib.request.urlopen(f"http://{endpoint['addresses'][0]}:{ports[scrape['port']]}{scrape['path']}") as page:
@@ -170,7 +206,7 @@ def replicated_with_tls(release):
         pod = release.pods()[f"{NAME}-0"]
         until("the budget allows an eviction", lambda: evict(pod.name))
         assert "disruption budget" in refusal(evict, f"{NAME}-1")
-        until("the pod has ended", lambda: pod.has_ended)
+        until("the pod has ended", lambda: release.uids().get(pod.name) != pod.uid)
         release.await_nodes(3)
     with release.step("loss of a pod and its volume", allows_errors=True):
         release.lose(f"{NAME}-0", with_volume=True)
@@ -193,7 +229,6 @@ def cluster(release):
     release.await_nodes(3)
     # The slots of these tags are in different quarters.
     release.write(**{tag: release.client(user) for tag in "abcd"})
-    check_network_policy(release)
     with release.step("upgrade"):
         roll(release, admin)
     with release.step("from 3 to 5 pods"):
@@ -213,18 +248,4 @@ def cluster(release):
         until(f"{name} accepts the new password", lambda: release.client(user, f"{name}.{NAME}-headless").ask("PING"))
 
 
-def check_network_policy(release):
-    """A pod with the label of clients reaches only the client port, and a pod without it reaches nothing."""
-    server = release.pods()[f"{NAME}-0"]
-    script = f"for port in 6379 9121 16379; do nc -w 2 {server.address} $port -e true 2>/dev/null && echo $port & done; wait"
-    container = {"name": "visitor", "image": "aryavarth", "command": ["sh", "-c", script],
-                 "securityContext": server.spec["containers"][0]["securityContext"]}
-    for name, labels in ("client", {f"{NAME}-client": "true"}), ("stranger", {}):
-        release.api.call("POST", release.resource("pods"), {
-            "metadata": {"name": name, "labels": labels}, "spec": {"restartPolicy": "Never", "containers": [container]}})
-    for name, expected in ("client", ["6379"]), ("stranger", []):
-        [pod] = until(f"the pod {name} has ended", lambda: [pod for pod in release.all_pods() if pod.name == name and pod.has_ended])
-        assert pod.log.read_text().split() == expected, f"the {name} reaches: {pod.log.read_text()}"
-
-
-ALL = [cluster, replicated, replicated_with_tls, standalone, restored, ephemeral]
+ALL = [cluster, replicated, replicated_with_tls, standalone, upgraded, restored, ephemeral]

@@ -51,7 +51,7 @@ def until(what, condition):
         except (OSError, AssertionError) as error:
             result = error
         assert time.monotonic() < deadline, f"waited in vain until {what}: {result!r}"
-        time.sleep(0.25)
+        time.sleep(1)
 
 
 def matches(selector, resource):

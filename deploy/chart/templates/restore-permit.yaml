@@ -1,0 +1,23 @@
+{{- $name := include "aryavarth.fullname" . }}
+{{- $job := lookup "batch/v1" "Job" .Release.Namespace (print $name "-restore") }}
+{{- $isPending := or .Release.IsInstall (and $job (not (dig "status" "succeeded" 0 $job))) }}
+{{- if and .Values.restore.from .Values.persistence.enabled $isPending }}
+# An empty volume does not show whether it is new or lost. This job runs once, from the installation until the first
+# server starts. Only so long does the name of the service resolve, which permits the restore.
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-restore") | nindent 2 }}
+spec:
+  template:
+    {{- include "aryavarth.jobPod" (dict "root" . "component" "restore") | nindent 4 }}
+          command: [sh, -c, 'trap "exit 1" TERM; until nc -w 2 {{ $name }}-0.{{ include "aryavarth.podDomain" . }} 6379 -e true 2>/dev/null; do sleep 1; done']
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-restore") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "aryavarth.releaseLabels" . | nindent 4 }}
+    app.kubernetes.io/component: restore
+{{- end }}
