@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aryavarth::{
-    Durability, Effect, Entry, Error, Keyspace, KvStore, LogOperation, Options, Sequence,
-    SetOptions, UnixMillis, ValueTag, WriteBatch,
+    Compressed, Durability, Effect, Entry, Error, Keyspace, KvStore, LogOperation, Options,
+    Sequence, SetOptions, StoredValue, UnixMillis, ValueTag, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -395,4 +395,13 @@ fn make_v5_fixture() {
     copy_directory(&directory.path().join("segments"), &target.join("segments"));
     let _ = fs::remove_file(target.join("segments/reserve"));
     fs::write(target.join("expected.txt"), lines_of_keyspaces(&store)).unwrap();
+}
+
+// --- typed values ---
+
+#[test]
+fn compressed_values_of_0_1_0_are_read() {
+    let read = |stored: &[u8]| Compressed::<String>::from_value(stored).unwrap().0;
+    assert_eq!(read(b"\0short"), "short");
+    assert_eq!(read(b"\x01\x1e\0\0\0\x1fa\x01\0\x05\x50aaaaa"), "a".repeat(30));
 }

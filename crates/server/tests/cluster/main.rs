@@ -45,6 +45,7 @@ mod replicated_users;
 mod revocations;
 mod rolled_back_disks;
 mod rolling_restarts;
+mod samples;
 mod scans;
 mod sentinel;
 mod thirty_nodes;

@@ -24,7 +24,7 @@ pub fn stores() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stores")
 }
 
-fn ask(client: &mut Client, line: &str) -> String {
+pub fn ask(client: &mut Client, line: &str) -> String {
     match client.ask(&line.split(' ').collect::<Vec<_>>()) {
         Outcome::Answered(reply) => shown(&reply),
         other => panic!("{line}: {other:?}"),
@@ -57,8 +57,8 @@ pub fn fill(client: &mut Client, prefix: &str) {
     }
 }
 
-/// What [`fill`] has written, a line for each read.
-pub fn contents(client: &mut Client, prefix: &str) -> String {
+/// The commands that read what [`fill`] has written.
+pub fn reads(prefix: &str) -> Vec<String> {
     let reads = [
         "GET KEY:string",
         "EXPIRETIME KEY:string",
@@ -72,17 +72,18 @@ pub fn contents(client: &mut Client, prefix: &str) -> String {
         "XRANGE KEY:stream - +",
         "XPENDING KEY:stream group",
     ];
-    let mut text = String::new();
-    for size in ["small", "large"] {
-        for read in reads.map(|read| read.replace("KEY", &format!("{prefix}:{size}"))) {
-            text += &format!("{read}: {}\n", without_deadlines(&ask(client, &read)));
-        }
-    }
-    text
+    let of_size = |size| reads.map(|read| read.replace("KEY", &format!("{prefix}:{size}")));
+    ["small", "large"].into_iter().flat_map(of_size).collect()
+}
+
+/// What [`fill`] has written, a line for each read.
+pub fn contents(client: &mut Client, prefix: &str) -> String {
+    let line = |read: String| format!("{read}: {}\n", without_deadlines(&ask(client, &read)));
+    reads(prefix).into_iter().map(line).collect()
 }
 
 /// Hides deadlines in seconds. They depend on the clock of the machine that has written the store.
-fn without_deadlines(reply: &str) -> String {
+pub fn without_deadlines(reply: &str) -> String {
     let hide = |word: &str| {
         let digits = word.trim_matches(['[', ']']);
         let is_deadline = digits.len() == 10 && digits.parse::<u64>().is_ok();
