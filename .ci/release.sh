@@ -1,0 +1,44 @@
+# Steps that check what is published, and how. docs/releasing.md describes a release.
+
+# Builds target/artifacts, and runs each artifact where there is no Rust.
+release() {
+    need_containers
+    need_programs mmdebstrap strip:binutils
+    need_conda helm kubernetes-helm
+    install_once minimal-debian minimal_debian "$TOOLS/minimal-debian"
+    PATH=$TOOLS/helm/bin:$PATH
+    deploy/release
+    deploy/test-release "$TARGET/artifacts" "$TOOLS/minimal-debian/system.tar"
+}
+
+minimal_debian() {
+    mkdir "$1" && mmdebstrap --variant=apt --include=redis-server bookworm "$1/system.tar" http://deb.debian.org/debian
+}
+
+# The library builds from the files that crates.io would get.
+library_package() {
+    cargo package --package aryavarth --locked --allow-dirty --features lz4,zstd --target-dir "$TARGET/library"
+}
+
+oldest_rust() {
+    local version
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    grep -qF "rust:$version-" deploy/Containerfile || fail "deploy/Containerfile does not build with Rust $version"
+    need_conda oldest-rust "rust=$version"
+    RUSTC=$TOOLS/oldest-rust/bin/rustc "$TOOLS/oldest-rust/bin/cargo" check --locked --workspace --all-targets \
+        --target-dir "$TARGET/oldest-rust"
+}
+
+# The rules are in deny.toml. Advisories need the internet, so only the workflow checks them.
+dependencies() {
+    need_conda cargo-deny cargo-deny=0.19
+    "$TOOLS/cargo-deny/bin/cargo-deny" --locked check bans licenses sources
+}
+
+workflows() {
+    need_conda actionlint actionlint=1.7 shellcheck
+    PATH=$TOOLS/actionlint/bin:$PATH
+    actionlint -verbose .github/workflows/*.yml
+    shellcheck --external-sources --source-path deploy \
+        deploy/{release,archive,debian-package,fill-root,licenses,shipped.sh,test-release,test-installation}
+}
