@@ -12,11 +12,17 @@ def event(tab, pattern):
     return tab.rows("Events").filter(has_text=re.compile(pattern)).first
 
 
+def store(node, writes):
+    """An election on a loaded machine can refuse a write."""
+    wait_for("the keys are stored", lambda: node.pipeline(writes))
+
+
 def keys_of_all_shards(tab, nodes, writer):
     """The tree, the deletion, the streams and the prompt, from a node that does not lead all keys."""
     writes = [("SET", f"old:{number}", "") for number in range(300)]
+    writes += [("DEL", f"jobs:{number}") for number in range(10)]
     writes += [("XGROUP", "CREATE", f"jobs:{number}", "workers", 0, "MKSTREAM") for number in range(10)]
-    writer.pipeline(writes)
+    store(writer, writes)
     tab.open("Keys")
     tab.page.get_by_label("View").select_option("tree")
     expect(folder(tab, "old:")).to_contain_text("300 keys")
@@ -57,7 +63,7 @@ def sharded_cluster(tab, nodes):
     tab.log_in()
     # The first node forwards these to all shards. The console uses the second, which would answer MOVED.
     nodes[0].run("CONFIG", "SET", "routing", "forward")
-    wait_for("the keys are stored", lambda: nodes[0].pipeline([("SET", f"k{number}", number) for number in range(30)]))
+    store(nodes[0], [("SET", f"k{number}", number) for number in range(30)])
     assert nodes[1].run("DBSIZE") < 30
 
     def are_found():
@@ -73,10 +79,10 @@ def sharded_cluster(tab, nodes):
     tab.fill(Value="changed")
     tab.submit("Save")
     assert nodes[0].run("GET", remote) == b"changed"
+    keys_of_all_shards(tab, nodes, nodes[0])
     nodes[0].run("CLUSTER", "REBALANCE")
     change = nodes[0].logged("administrative command")[-1]
     assert (change["command"], change["user"], change["outcome"]) == ("cluster|rebalance", "default", "ok"), change
-    keys_of_all_shards(tab, nodes, nodes[0])
     tab.open("Prompt")
     enter(tab, "DBSIZE", "Only the shards that this node leads.")
     charts_of_all_nodes(tab, nodes[2])

@@ -83,7 +83,7 @@ export function chart(title, unit) {
     element: h("section", { class: "card chart" }, h("h3", null, heading, moment), plot, axis, legend),
     show(newest) {
       history = newest;
-      update(heading, title, history.detail && `: ${history.detail}`);
+      update(heading, title, history.detail ? `: ${history.detail}` : null);
       draw();
     },
   };

@@ -20,7 +20,7 @@ const CHARTS = [
   { title: "Disk", unit: format.size, lines: [["log", "log"], ["live", "live data"]] },
   { title: "Compaction", unit: format.size, lines: [["stale", "stale data"], ["compaction_debt", "backlog"]] },
   { title: "Hit ratio", unit: format.percent, lines: [["hit_percent", "requests served from memory"]] },
-  { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "reads"], ["disk_waits", "waiting requests"]] },
+  { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "all"], ["disk_waits", "waiting requests"]] },
   { title: "Disk writes", unit: format.flow, lines: [["disk_writes", "all"], ["client_writes", "data of clients"]] },
 ];
 
@@ -36,7 +36,7 @@ function condition(status) {
 // What the figures and charts of a cluster mean, by the choice of nodes.
 const SCOPES = {
   all: "Rates and sizes are sums over all nodes, so each copy of the data counts. Latency and hit ratio are those of the worst node.",
-  each: "Each node has a line. Reads and writes count at the node to which their client is connected.",
+  each: "Each node has a line. A command counts at the node that runs it, and its latency at the node of its client.",
 };
 
 // Each node reports the keys of its copies.
@@ -108,9 +108,11 @@ export function overview(page) {
     const time = timeline(nodes);
     update(remarks, missingNodes(nodes, "measurements"), time.length === 0 && note("The first measurement takes five seconds."),
       nodes.length > 1 && scope.value in SCOPES && note(SCOPES[scope.value]));
-    charts.forEach((it, at) => it.show({
-      time, lines: linesOf(CHARTS[at], nodes, scope.value, time), detail: scope.value === "each" && CHARTS[at].lines[0][1],
-    }));
+    CHARTS.forEach((definition, at) => {
+      const [[, compared], second] = definition.lines;
+      const detail = scope.value === "each" && second && compared !== "all" && compared;
+      charts[at].show({ time, lines: linesOf(definition, nodes, scope.value, time), detail });
+    });
   }
 
   const refreshCluster = async () =>
