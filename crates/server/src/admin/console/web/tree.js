@@ -72,7 +72,7 @@ export function tree(page, query, root, separator) {
   function render() {
     const [rows, focused] = [visible(sorted, root, 0), document.activeElement.dataset.id];
     replace(list, table("Keys", ["*Key", "Type", ">Size", ">Expires", ">Actions"], rows.map(row), ""));
-    if (focused) [...list.querySelectorAll("button")].find((it) => it.dataset.id === focused)?.focus();
+    if (focused) [...list.querySelectorAll("button")].find((it) => it.dataset.id === focused)?.focus({ preventScroll: true });
     return rows;
   }
 
