@@ -33,9 +33,16 @@ class Connection(resp.Connection):
 class Client:
     """Follows MOVED, and connects again if the server closes the connection. Failures reach the caller."""
 
-    def __init__(self, find_address, login=(), tls=None, needs_leader=False):
-        self.find_address, self.login, self.tls, self.needs_leader = find_address, login, tls, needs_leader
+    def __init__(self, find_address, login=(), tls=None):
+        self.find_address, self.login, self.tls = find_address, login, tls
         self.connection = None
+        # Errors that only an overloaded machine excuses.
+        self.excused = 0
+
+    def excuse(self):
+        overloaded = is_overloaded()
+        self.excused += overloaded
+        return overloaded
 
     def ask(self, *words):
         address, deadline = None, time.monotonic() + TIMEOUT
@@ -50,15 +57,15 @@ class Client:
             except ErrorReply as error:
                 kind, *details = str(error).split()
                 # Each client of Redis Cluster also repeats a command after TRYAGAIN.
-                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN") and is_overloaded())
+                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN") and self.excuse())
                 if not is_passing or time.monotonic() > deadline:
                     raise
                 if kind == "MOVED":
                     host, port = details[1].split(":")
                     address = host, int(port)
             except ConnectionRefusedError:
-                # The service of the leader has no pod until a leader has labelled its own.
-                if not (self.needs_leader and is_overloaded()) or time.monotonic() > deadline:
+                # Without a leader no pod is ready, and the services refuse connections.
+                if not self.excuse() or time.monotonic() > deadline:
                     raise
             except Closed:
                 if time.monotonic() > deadline:

@@ -29,7 +29,7 @@ def wrong_settings(release):
     # Only a start shows that a file is missing.
     release.upgrade("config.aclfile=/missing", waits=False)
     await_last_words(release, "aryavarth", "/missing")
-    correct(release, "config.aclfile=null")
+    correct(release, "config.aclfile=")
     assert release.ask((), "PING") == "PONG"
 
 

@@ -149,7 +149,7 @@ class Release:
         return f"{name}.{self.namespace}.svc.cluster.local"
 
     def client(self, login, name=NAME):
-        return Client(lambda: (self.host(name), 6379), login, self.tls, needs_leader=name.endswith("-leader"))
+        return Client(lambda: (self.host(name), 6379), login, self.tls)
 
     def operate(self, *words):
         """Runs `aryavarth cluster` in the first pod."""
@@ -198,9 +198,11 @@ class Release:
             writer.await_progress()
         errors = [error for writer in self.writers for error in writer.errors]
         assert allows_errors or not errors, f"{name}: {len(errors)} errors of clients, first {errors[:5]}"
+        excused = sum(writer.client.excused for writer in self.writers)
         for writer in self.writers:
             writer.errors.clear()
-        print(f"        {self.namespace}: {name} ({time.monotonic() - begun:.0f} s, {len(errors)} errors)", flush=True)
+            writer.client.excused = 0
+        print(f"        {self.namespace}: {name} ({time.monotonic() - begun:.0f} s, {len(errors)} errors, {excused} more during overload)", flush=True)
 
 
 def pod_of(node):
