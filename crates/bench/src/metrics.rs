@@ -46,6 +46,13 @@ const fn metric(name: &'static str, label: &'static str, better: Better, unit: U
 /// All figures of stores, in the order of the tables.
 pub const METRICS: &[Metric] = &[
     metric("ops_per_s", "ops/s", Better::More, Unit::Count),
+    metric("load_per_s", "sets/s of the load", Better::More, Unit::Count),
+    metric("get_1t_per_s", "gets/s, 1 thread", Better::More, Unit::Count),
+    metric("get_2t_per_s", "gets/s, 2 threads", Better::More, Unit::Count),
+    metric("ycsb_a_per_s", "ops/s of YCSB A", Better::More, Unit::Count),
+    metric("ycsb_b_per_s", "ops/s of YCSB B", Better::More, Unit::Count),
+    metric("scan_per_s", "scans/s", Better::More, Unit::Count),
+    metric("busy_scan_per_s", "scans/s beside a writer", Better::More, Unit::Count),
     metric("entries_per_s", "entries/s", Better::More, Unit::Count),
     metric("p50_us", "p50 µs", Better::Less, Unit::Plain),
     metric("p99_us", "p99 µs", Better::Less, Unit::Plain),

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use crate::Result;
 use crate::cli::Args;
 use crate::metrics::{Better, Figures, METRICS, Metric, written};
-use crate::rows::{Row, Work};
-use crate::stores::{OURS, survives_power_cut};
+use crate::rows::Row;
+use crate::stores::OURS;
 use crate::targets::goals;
 
 /// What one store did in one row.
@@ -106,7 +106,7 @@ impl Report {
     fn times_best(&self, section: &Section, metric: &Metric) -> Option<f64> {
         let ours = self.ours(section, metric)?;
         let values = section.values(metric);
-        let is_peer = |place: usize| is_compared(section.row, self.stores[place]);
+        let is_peer = |place: usize| !self.stores[place].starts_with(OURS);
         let peers = (0..values.len()).filter(|place| is_peer(*place)).filter_map(|i| values[i]);
         let (times, valid) = match metric.better {
             Better::Neither => return None,
@@ -137,9 +137,6 @@ impl Report {
     fn remarks(&self, section: &Section) -> Vec<String> {
         let mut remarks = Vec::new();
         for (store, cell) in self.stores.iter().zip(&section.cells) {
-            if *store != OURS && !is_compared(section.row, store) {
-                remarks.push(format!("{store}: not compared with, it does not flush the disk"));
-            }
             let texts = cell.errors.iter().chain(&cell.notes);
             remarks.extend(texts.map(|text| format!("{store}: {text}")));
         }
@@ -161,12 +158,6 @@ impl Report {
              the best of its peers, whichever way better lies."
         )
     }
-}
-
-/// Whether a store is a peer in `row`: one that breaks the row's promise is shown only.
-fn is_compared(row: &Row, store: &str) -> bool {
-    let durable = matches!(row.work, Work::Durable { .. });
-    store != OURS && (!durable || survives_power_cut(store))
 }
 
 impl Section {

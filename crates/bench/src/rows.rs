@@ -30,6 +30,8 @@ pub enum Keys {
 pub enum Work {
     /// The limits of the machine; no store.
     Machine,
+    /// A load, gets, scans and mixes on one store, and then opening it after a kill.
+    Summary,
     /// Set each key once.
     Load,
     /// Set each key three more times, in random order.
@@ -95,6 +97,7 @@ const fn get(name: &'static str, title: &'static str, pick: Pick, threads: usize
 /// All rows, in the order they are run.
 pub const ROWS: &[Row] = &[
     row("machine", "limits of this machine", Work::Machine),
+    ranked("summary", "the figures of the benchmark page", Work::Summary),
     row("load", "load: each key set once, 1 thread, buffered", Work::Load),
     row(
         "overwrite",
@@ -204,7 +207,12 @@ impl Row {
     pub fn starts_fresh(&self) -> bool {
         matches!(
             self.work,
-            Work::Load | Work::Overwrite | Work::Reopen | Work::Durable { .. } | Work::YcsbE
+            Work::Summary
+                | Work::Load
+                | Work::Overwrite
+                | Work::Reopen
+                | Work::Durable { .. }
+                | Work::YcsbE
         )
     }
 

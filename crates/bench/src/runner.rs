@@ -112,14 +112,22 @@ impl Run<'_> {
         let dir = self.scratch.fresh()?;
         let (row_name, store) = (row.name.to_owned(), store.to_owned());
         let mut task = Task { row: row_name, store, dir, part: Part::WriteUntilKilled, settings };
-        if row.work == Work::Reopen {
-            let messages = supervise(&task, limit)?;
+        let mut messages = Vec::new();
+        if matches!(row.work, Work::Reopen | Work::Summary) {
+            messages = supervise(&task, limit)?;
             if messages.iter().any(|message| matches!(message, Message::Failed(_))) {
                 return Ok(messages);
             }
         }
         task.part = Part::Measure;
-        supervise(&task, limit)
+        let mut second = supervise(&task, limit)?;
+        // Both children of a summary belong to one run.
+        if let Some(Message::Run { figures: earlier, .. }) = messages.first()
+            && let Some(Message::Run { figures, .. }) = second.first_mut()
+        {
+            figures.extend(earlier.clone());
+        }
+        Ok(second)
     }
 
     /// Generous: it is there for a store that hangs, not for one that is slow.

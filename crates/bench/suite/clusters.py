@@ -83,10 +83,10 @@ class Cluster:
             words.append("--until-eof")
         return self.workspace.start_client([self.workspace.tools.cluster_client, *words], stdin=subprocess.PIPE)
 
-    def finish(self, load):
+    def finish(self, load, allowed_errors=0):
         """The report of the client."""
         report = json.loads(self.workspace.output_of(load, timeout=700))
-        if report["errors"] or report["missing"]:
+        if report["errors"] > allowed_errors or report["missing"]:
             fail(f"{report['errors']} errors, {report['missing']} missing keys: {report['first_error']}")
         return report
 

@@ -116,7 +116,7 @@ def front(results):
         f"Medians of {counts} runs on {runs[0]['machine']['cores']} cores; commit `{commits}`, {dates}."
     )
     facts = [
-        f"With `appendfsync everysec`, the two ratios of `SET` beside the defaults become {times('defaults', 'set-50', relaxed)} "
+        f"If Aryavarth has `appendfsync everysec`, the ratios of the second and third row become {times('defaults', 'set-50', relaxed)} "
         f"and {times('defaults', 'set-1', relaxed)}. A power cut then loses about a second of writes.",
         f"Three replicated nodes do {times('cluster', 'puts-64', replicated)} times the synced writes of etcd 3.4 and "
         f"{times('cluster', 'gets-64', replicated)} times its reads, with 64 connections.",

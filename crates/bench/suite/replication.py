@@ -1,5 +1,6 @@
 """The parts that measure three nodes: beside etcd, and during operations."""
 
+import math
 import statistics
 import time
 
@@ -11,7 +12,7 @@ from .connection import fail
 from .table import Contestant, Figure, Table
 
 KEYS = 10_000
-FAILOVER_SECONDS = 6
+FAILOVER_SECONDS = 5
 MAJORITY = "default: syncs on a majority before each reply; linearizable reads"
 INDEX = "no limit; index in memory, values in the page cache"
 SHARDED = Contestant("Aryavarth, two shards", MAJORITY, INDEX)
@@ -44,12 +45,16 @@ def beside_etcd(workspace):
 
 def gap_without_leader(cluster, keys):
     """With one client, so that the writes to another shard do not hide the gap."""
-    nodes = cluster.endpoints(survives_leader=True)
+    leader, nodes = cluster.leader(), cluster.endpoints(survives_leader=True)
     load = cluster.start_load("put", keys, clients=1, nodes=nodes, timeline=100, timeout=500)
-    time.sleep(0.5)
-    cluster.workspace.kill(cluster.leader().process)
+    time.sleep(2)
+    killed_ms = time.time() * 1000
+    cluster.workspace.kill(leader.process)
     time.sleep(FAILOVER_SECONDS)
-    report = cluster.finish(load)
+    # The write that was in flight may get the reply UNKNOWN, and so may those that follow before the election.
+    report = cluster.finish(load, allowed_errors=math.inf)
+    if not any(report["timeline"][: max(int(killed_ms - report["began_unix_ms"]) // 100, 0)]):
+        fail("no write succeeded before the leader was killed")
     if not any(report["timeline"][-5:]):
         fail(f"no write succeeded within {FAILOVER_SECONDS} s after the leader was killed")
     return report["longest_gap_ms"]

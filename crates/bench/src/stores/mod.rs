@@ -9,12 +9,9 @@
 //! | fjall | default: journal flushed to the OS | kill of the process | `persist(SyncData)` after each set |
 //! | redb | `Durability::None`, one transaction a set | **nothing** before the next durable commit | `Immediate` |
 //! | lmdb | `MDB_NOSYNC`, no `WRITEMAP`, one transaction a set | kill of the process; a power cut can **corrupt** the file | default (`fdatasync`) |
-//! | sled | default: flushed every 500 ms | **up to 500 ms are lost** at a kill | `flush()` after each set: **`sync_file_range`**, which does not flush the disk's cache |
 //! | surrealkv | `Durability::Eventual` | kill of the process | `Durability::Immediate` |
-//! | canopydb | WAL on, `commit_with(false)` | kill of the process | `commit_with(true)`, concurrent transactions |
 //!
-//! redb and sled promise less than the others in the buffered rows, so those rows favour them. In the
-//! durable rows sled is shown but not compared with ([`survives_power_cut`]).
+//! redb promises less than the others in the buffered rows, so those rows favour it.
 //!
 //! # Common ground
 //!
@@ -27,16 +24,12 @@
 //! uses one iterator, and one transaction where a store has them. Only this store can count keys and
 //! find the n-th one without reading the keys in between. The others read them.
 
-#[cfg(feature = "aryavarth")]
 mod aryavarth;
-mod canopydb;
 mod fjall;
 mod heed;
 mod redb;
-#[cfg(feature = "rocksdb")]
 mod rocksdb;
 mod scan;
-mod sled;
 mod surrealkv;
 
 use std::path::Path;
@@ -70,7 +63,6 @@ pub struct Options {
     /// Bytes of the store's own cache, if it has one.
     pub cache: usize,
     /// The index of this store.
-    #[cfg_attr(not(feature = "aryavarth"), allow(dead_code))]
     pub index: Index,
 }
 
@@ -145,24 +137,18 @@ pub const NO_COMPACTION: &str = "n/a: no online compaction call";
 /// The store that is measured against the others.
 pub const OURS: &str = "aryavarth";
 
-/// Whether a durable set of this store is on stable storage when it is acknowledged.
-pub fn survives_power_cut(name: &str) -> bool {
-    name != "sled"
-}
-
 type Open = fn(&Path, Options) -> Result<Box<dyn Store>>;
 
 const STORES: &[(&str, Open)] = &[
-    #[cfg(feature = "aryavarth")]
     (OURS, aryavarth::open),
-    #[cfg(feature = "rocksdb")]
+    ("aryavarth-ordered", |dir, options| {
+        aryavarth::open(dir, Options { index: Index::Ordered, ..options })
+    }),
     ("rocksdb", rocksdb::open),
     ("fjall", fjall::open),
     ("redb", redb::open),
     ("lmdb", heed::open),
-    ("sled", sled::open),
     ("surrealkv", surrealkv::open),
-    ("canopydb", canopydb::open),
 ];
 
 /// The names of all stores, ours first.

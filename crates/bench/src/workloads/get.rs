@@ -30,7 +30,8 @@ pub fn run(bench: &Bench<'_>, pick: Pick, threads: usize, say: Say<'_>) -> Resul
     store.close()
 }
 
-fn phase(
+/// One timed phase. `run` seeds its choice of keys.
+pub fn phase(
     bench: &Bench<'_>,
     store: &dyn Store,
     pick: Pick,

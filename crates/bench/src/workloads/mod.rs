@@ -11,6 +11,7 @@ mod prepare;
 mod rank;
 mod reopen;
 mod scan;
+mod summary;
 mod ycsb;
 mod ycsb_e;
 
@@ -26,7 +27,7 @@ use crate::rows::{self, Keys, Work};
 use crate::stores::{self, Durability, Index, Store};
 use crate::usage::{Disk, Memory};
 
-/// Which part of a row a child does; only `reopen` has more than one.
+/// Which part of a row a child does; only `reopen` and `summary` have more than one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// The part that is measured.
@@ -85,16 +86,20 @@ pub fn run(task: &Task, say: Say<'_>) -> Result<()> {
         // YCSB E inserts up to as many keys again.
         Keys::Ranked => (Index::Ordered, Data::in_order(key_len, value_len, 2 * keys)),
     };
+    // A summary has the store `aryavarth-ordered` for the ordered keyspace.
+    let index = if row.work == Work::Summary { Index::Hashed } else { index };
     let bench = Bench { task, data, keys, index, before: Memory::now()? };
     match row.work {
         Work::Machine => say(&Message::Machine(crate::machine::limits(&task.dir, settings)?)),
+        Work::Summary if task.part == Part::WriteUntilKilled => summary::run(&bench, say)?,
+        Work::Summary => reopen::measure(&bench, 0, say)?,
         Work::Load => load::run(&bench, say)?,
         Work::Overwrite => overwrite::run(&bench, say)?,
         Work::Get { pick, threads } => get::run(&bench, pick, threads, say)?,
         Work::Ycsb { reads, threads } => ycsb::run(&bench, reads, threads, say)?,
         Work::Durable { writers } => durable::run(&bench, writers, say)?,
         Work::Reopen if task.part == Part::WriteUntilKilled => reopen::prepare(&bench, say)?,
-        Work::Reopen => reopen::measure(&bench, say)?,
+        Work::Reopen => reopen::measure(&bench, overwrite::ROUNDS, say)?,
         Work::Memory { .. } => memory::run(&bench, say)?,
         Work::Compaction => compaction::run(&bench, say)?,
         Work::Scan { length, direction } => scan::run(&bench, length, direction, say)?,

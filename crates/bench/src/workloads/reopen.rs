@@ -7,16 +7,21 @@ use super::overwrite::ROUNDS;
 use super::{Bench, Message, Say};
 use crate::Result;
 use crate::random::Rng;
-use crate::stores::Durability;
+use crate::stores::{Durability, Store};
 use crate::usage::{Cpu, evict};
 
-/// Fills the store, overwrites it, syncs it, says so, and writes until it is killed.
+/// Fills the store, overwrites it, and writes until it is killed.
 pub fn prepare(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;
     for version in 1..=ROUNDS {
         bench.overwrite(&*store, version, 0)?;
     }
+    write_until_killed(bench, &*store, say)
+}
+
+/// Syncs the store, says so, and overwrites random keys.
+pub fn write_until_killed(bench: &Bench<'_>, store: &dyn Store, say: Say<'_>) -> Result<()> {
     store.sync()?;
     say(&Message::Ready);
     let mut rng = Rng::new(1);
@@ -28,8 +33,8 @@ pub fn prepare(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     }
 }
 
-/// Opens the store and gets one key; then checks that nothing that was synced is lost.
-pub fn measure(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
+/// Opens the store and gets one key; then checks that no value is older than version `synced`.
+pub fn measure(bench: &Bench<'_>, synced: u32, say: Say<'_>) -> Result<()> {
     if bench.task.settings.cold {
         evict(&bench.task.dir)?;
     }
@@ -50,7 +55,7 @@ pub fn measure(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     bench.memory_figures(&mut figures)?;
     bench.disk_figures(&mut figures)?;
     bench.gauge_figures(&*store, &mut figures);
-    bench.verify(&*store, ROUNDS)?;
+    bench.verify(&*store, synced)?;
     store.close()?;
     say(&Message::Run { figures, notes: Vec::new() });
     Ok(())

@@ -70,13 +70,7 @@ pub fn beside_writer(bench: &Bench<'_>, length: u64, scanners: usize, say: Say<'
     let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
     let store = bench.open_filled()?;
     bench.repeat(say, |seconds, run| {
-        let (scans, sets) = std::thread::scope(|scope| -> Result<(Phase, Phase)> {
-            let sets = scope.spawn(|| Plan::every_op(1, seconds).run(|_| writer(bench, &*store)));
-            let scans = Plan::every_op(scanners, seconds)
-                .run(|thread| scanner(bench, &*store, scan, run * scanners as u64 + thread as u64));
-            let sets = sets.join().map_err(|_| "the writer panicked")??;
-            Ok((scans?, sets))
-        })?;
+        let (scans, sets) = with_writer(bench, &*store, length, scanners, seconds, run)?;
         let mut figures = scan.figures(&scans);
         // It includes the writer.
         figures.remove("cpu_us_per_op");
@@ -85,6 +79,31 @@ pub fn beside_writer(bench: &Bench<'_>, length: u64, scanners: usize, say: Say<'
         Ok(figures)
     })?;
     store.close()
+}
+
+/// One timed phase of ascending scans by one thread.
+pub fn ascending(bench: &Bench<'_>, store: &dyn Store, length: u64, seconds: f64) -> Result<Phase> {
+    let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
+    Plan::every_op(1, seconds).run(|_| scanner(bench, store, scan, 0))
+}
+
+/// One timed phase of ascending scans beside a writer. Returns the scans and the sets.
+pub fn with_writer(
+    bench: &Bench<'_>,
+    store: &dyn Store,
+    length: u64,
+    scanners: usize,
+    seconds: f64,
+    run: u64,
+) -> Result<(Phase, Phase)> {
+    let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
+    std::thread::scope(|scope| {
+        let sets = scope.spawn(|| Plan::every_op(1, seconds).run(|_| writer(bench, store)));
+        let scans = Plan::every_op(scanners, seconds)
+            .run(|thread| scanner(bench, store, scan, run * scanners as u64 + thread as u64));
+        let sets = sets.join().map_err(|_| "the writer panicked")??;
+        Ok((scans?, sets))
+    })
 }
 
 fn scanner<'a>(

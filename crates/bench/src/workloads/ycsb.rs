@@ -23,7 +23,8 @@ pub fn run(bench: &Bench<'_>, reads: u64, threads: usize, say: Say<'_>) -> Resul
     store.close()
 }
 
-fn phase(
+/// One timed phase. `run` seeds its choice of keys.
+pub fn phase(
     bench: &Bench<'_>,
     store: &dyn Store,
     reads: u64,
