@@ -54,6 +54,10 @@ pub struct Arguments {
     )]
     pub dir: PathBuf,
 
+    /// Whether neither an option nor a variable has named `dir`.
+    #[arg(skip)]
+    pub is_dir_default: bool,
+
     /// Keyspace of the store in --dir; `aryavarth keyspaces` lists them [default: default]
     #[arg(long, global = true, help_heading = GLOBAL, value_name = "NAME")]
     pub keyspace: Option<String>,
@@ -98,6 +102,7 @@ impl Arguments {
         let mut command = Arguments::command();
         let matches = command.try_get_matches_from_mut(aryavarth_exit::arguments::given())?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
+        arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         match (is_typed("dir"), is_typed("addr")) {
             // `serve` listens at this address.

@@ -1,11 +1,20 @@
-//! Hints for failures that several commands share. They name the store in use.
+//! Hints and warnings that several commands share. They name the store in use.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+use aryavarth_client::Address;
 
 use super::{Context, Location};
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, Style, warn};
 use crate::logical_backup;
 use crate::remote::Endpoint;
+
+/// A port of this machine accepts or refuses a connection at once, unless a firewall drops it.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl Context {
     /// The beginning of a command line for the store in use.
@@ -37,15 +46,30 @@ impl Context {
                 Ok(()) => failure,
             };
         }
-        match self.command {
-            // These need the files of the store.
-            "verify" | "compact" | "log" | "bench" | "keyspaces" => failure,
-            _ => {
-                let advice =
-                    "if a server uses this store, connect to it: --addr HOST:PORT instead of --dir";
-                failure.hinted_if_bare(Exit::Locked, advice)
-            }
+        if self.needs_directory() {
+            return failure;
         }
+        let advice =
+            "if a server uses this store, connect to it: --addr HOST:PORT instead of --dir";
+        failure.hinted_if_bare(Exit::Locked, advice)
+    }
+
+    /// Names the store in use if a server listens at the default address, as a user who has named
+    /// no store may mean that server.
+    pub fn warn_of_local_server(&self, style: Style) {
+        let Location::Directory(directory) = &self.location else { return };
+        if self.needs_directory() || matches!(self.command, "backups" | "completions" | "serve") {
+            return;
+        }
+        let server = SocketAddr::from((Ipv4Addr::LOCALHOST, Address::local().port));
+        if let Some(warning) = passed_over(server, directory) {
+            warn(style, Exit::Usage, &warning);
+        }
+    }
+
+    /// Whether the command works only on the files of a store, if it has no address.
+    fn needs_directory(&self) -> bool {
+        matches!(self.command, "verify" | "compact" | "log" | "bench" | "keyspaces" | "cluster")
     }
 
     /// Whether the command writes to the store.
@@ -68,5 +92,34 @@ impl Context {
         let line = CommandLine::in_directory("DIR").words(arguments);
         let advice = format!("run {line} on the machine of the server");
         Failure::new(Exit::Usage, message).hinted(Exit::Usage, advice)
+    }
+}
+
+/// The warning that `directory` is used instead of `server`. `None` if no server listens there.
+fn passed_over(server: SocketAddr, directory: &Path) -> Option<String> {
+    TcpStream::connect_timeout(&server, PROBE_TIMEOUT).ok()?;
+    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    Some(format!(
+        "using the store in {}, not the server at {server}; choose with --dir . or --addr {server}",
+        directory.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn the_store_is_named_only_beside_a_server() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let warning = passed_over(server, Path::new("/data")).unwrap();
+        assert!(
+            warning.starts_with(&format!("using the store in /data, not the server at {server}"))
+        );
+        // No socket can listen at port 0.
+        assert_eq!(passed_over((Ipv4Addr::LOCALHOST, 0).into(), Path::new("/data")), None);
     }
 }

@@ -36,7 +36,8 @@ fn the_directory_may_come_from_the_environment_or_be_the_current_one() {
     let store = place.store();
     place.text(&["set", "k", "v"]);
     crate::aryavarth().env("ARYAVARTH_DIR", &store).args(["get", "k"]).assert().stdout("v\n");
-    crate::aryavarth().current_dir(&store).args(["get", "k"]).assert().stdout("v\n");
+    let mut bare = crate::aryavarth();
+    bare.env_remove("ARYAVARTH_DIR").current_dir(&store).args(["get", "k"]).assert().stdout("v\n");
     assert!(store.join("segments").is_dir());
 }
 
