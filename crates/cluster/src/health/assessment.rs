@@ -30,8 +30,8 @@ const ELECTION: Timeout = Timeout::from_secs(2);
 const MAX_NAMED: usize = 8;
 
 /// What to do about shards without a majority. Only the operator knows whether the data still exists.
-pub const LOST_MAJORITY_ADVICE: &str = "if the data of the missing nodes is lost, run `aryavarth \
-    cluster recover` on a survivor (docs/recovery.md); otherwise start them with their data";
+pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still have their data, run \
+    `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
 /// The input of the assessment.
 pub(crate) struct Evidence<'n> {
@@ -235,7 +235,8 @@ impl Evidence<'_> {
                 format!("unreachable{since}, {copies} missing"),
                 match outages {
                     _ if lacks_majority(outages) => {
-                        "if its data is lost, a restart does not help: `aryavarth cluster recover`"
+                        "a restart helps only with its data; if no majority can return with its data, \
+                         run `aryavarth cluster recover`"
                             .to_owned()
                     }
                     // Data that only lost nodes have cannot be restored.
