@@ -24,6 +24,8 @@ def typed_commands(tab, server):
                          ('GET "open', "quote is not closed"), ("GET", "wrong number of arguments"), ("INFO server", "redis_version:"),
                          ("LRANGE big-list 0 -1", "1,001 more"), ("SELECT 2", "OK"), ("GET large", "(nil)"), ("AUTH secret", "Use a client")):
         enter(tab, typed, reply)
+    tab.click("Show all")
+    expect(tab.page.get_by_text("1,001 more")).to_have_count(0)
     # Pasted lines run one by one, up to the first error.
     enter(tab, "SET first 1\nLPOP first\nSET third 3", "WRONGTYPE")
     expect(line).to_have_value("SET third 3")

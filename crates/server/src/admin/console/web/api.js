@@ -42,7 +42,8 @@ export async function logIn(user, password) {
 
 export const logOut = () => request("DELETE", "api/session").finally(forgetSession);
 
-export const runLine = (database, line) => request("POST", "api/prompt", { database, line });
+export const runLine = (database, line) =>
+  request("POST", "api/prompt", { database, line }, " If the command writes, it may have run.");
 
 async function send(database, commands, node, outcome) {
   const words = commands.map((command) => command.map(String));

@@ -30,7 +30,7 @@ function showBytes(bytes, isReport, left) {
 }
 
 // `left` counts down what the page still shows of a long reply.
-function showReply(reply, isReport, left = { values: MAX_VALUES, bytes: MAX_BYTES }) {
+function showReply(reply, isReport, left) {
   if (reply === null) return kind("(nil)");
   if (typeof reply === "string") return showBytes(reply, isReport, left);
   if (!Array.isArray(reply)) return reply.error ? failure(reply.error) : h("span", null, reply.integer && kind("(integer) "), reply.integer ?? reply.status);
@@ -78,7 +78,11 @@ export function prompt(page) {
     output.scrollTop = output.scrollHeight;
     const { reply, is_of_node: isOfNode } = await answer(line).catch((error) => ({ reply: { error: error.message } }));
     const isReport = /^(info|client\s+list|cluster\s+(info|nodes)|(memory|latency)\s+doctor)\b/i.test(line);
-    result.replaceChildren(showReply(reply, isReport));
+    const left = { values: MAX_VALUES, bytes: MAX_BYTES };
+    result.replaceChildren(showReply(reply, isReport, left));
+    // After LPOP or GETDEL, the reply is the only copy.
+    const showAll = () => result.replaceChildren(showReply(reply, isReport, { values: Infinity, bytes: Infinity }));
+    if (left.values < 0 || left.bytes === 0) result.append(button("Show all", showAll));
     if (isOfNode) result.append(note("Only the shards that this node leads. The page Keys searches all shards."));
     output.scrollTop = output.scrollHeight;
     return !reply?.error;
