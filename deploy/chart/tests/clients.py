@@ -57,13 +57,13 @@ class Client:
             except ErrorReply as error:
                 kind, *details = str(error).split()
                 # Each client of Redis Cluster also repeats a command after TRYAGAIN.
-                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN") and self.excuse())
+                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN", "UNKNOWN") and self.excuse())
                 if not is_passing or time.monotonic() > deadline:
                     raise
                 if kind == "MOVED":
                     host, port = details[1].split(":")
                     address = host, int(port)
-            except ConnectionRefusedError:
+            except (ConnectionRefusedError, TimeoutError):
                 # Without a leader no pod is ready, and the services refuse connections.
                 if not self.excuse() or time.monotonic() > deadline:
                     raise
