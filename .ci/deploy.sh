@@ -48,20 +48,30 @@ console() {
     "$TOOLS/playwright/bin/python" crates/server/tests/console/test "$PROGRAMS/aryavarth-server"
 }
 
-# The Helm chart is installed, upgraded and scaled, with the control plane of Kubernetes.
+need_s3() {
+    need_conda seaweedfs seaweedfs=4.18
+    PATH=$PATH:$TOOLS/seaweedfs/bin
+}
+
+# The Helm chart is installed, upgraded and scaled on a real Kubernetes of one node.
 chart() {
-    need_containers
-    need_programs openssl
-    need_conda kubernetes kubernetes-helm kubernetes-server=1.34 kubernetes-client=1.34 etcd
+    need_namespaces
+    [[ -d /sys/fs/cgroup/memory ]] || cannot_run "the node needs control groups of version 1"
+    need_programs busybox:busybox-static containerd runc ip:iproute2 iptables openssl
+    need_debian containernetworking-plugins
+    need_conda kubernetes kubernetes-{server,node,client}=1.34 kubernetes-helm=4 etcd coredns
     need_pip kubernetes-validate kubernetes-validate
+    need_s3
     build_programs
-    PATH=$TOOLS/kubernetes-validate/bin:$TOOLS/kubernetes/bin:$PATH deploy/chart/test "$PROGRAMS"
+    build_lowered "$SCRATCH/before-chart"
+    PATH=$TOOLS/kubernetes-validate/bin:$TOOLS/kubernetes/bin:$PATH \
+        deploy/chart/test "$PROGRAMS" "$SCRATCH/before-chart/target/debug"
 }
 
 # A server writes backups to an S3-compatible store that fails at times, and they are restored.
 backups() {
-    # `moto[server]` would install what all other services of AWS need.
-    need_pip moto 'moto[s3]==5.2.7' flask flask-cors
+    need_programs python3
+    need_s3
     build_programs
-    "$TOOLS/moto/bin/python" crates/server/tests/s3/test "$PROGRAMS"
+    crates/server/tests/s3/test "$PROGRAMS"
 }
