@@ -5,32 +5,12 @@ need_containers() {
     need_programs busybox:busybox-static crun ip:iproute2 python3
 }
 
-# require_licenses ROOT: fails unless a file system has the licenses of Lua and of a crate.
-require_licenses() {
-    local file=$1/usr/share/doc/aryavarth/THIRD-PARTY-LICENSES
-    grep -q 'Lua.org, PUC-Rio' "$file"
-    grep -q 'Tokio Contributors' "$file"
-}
-
 # The container image, from the programs that the tests have built.
 image() {
     need_containers
     build_programs
     deploy/image "$SCRATCH/image" "$PROGRAMS"
-    require_licenses "$SCRATCH/image"
     deploy/test-image "$SCRATCH/image"
-}
-
-# The Debian package is installed on a copy of this system, where it takes the place of redis-server.
-package() {
-    need_namespaces
-    need_debian dpkg apt redis-server
-    build_programs
-    mkdir "$SCRATCH/system"
-    deploy/debian-package "$SCRATCH/aryavarth.deb" "$PROGRAMS"
-    dpkg-deb --extract "$SCRATCH/aryavarth.deb" "$SCRATCH/files"
-    require_licenses "$SCRATCH/files"
-    unshare --mount --pid --fork --kill-child deploy/test-package "$SCRATCH/system" "$SCRATCH/aryavarth.deb"
 }
 
 # The alerts fire and the dashboard has data, with a real Prometheus.

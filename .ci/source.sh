@@ -30,6 +30,13 @@ library_documentation() {
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
 }
 
+# The documentation builds as a book, and each link in it has its page and its heading.
+book() {
+    need_programs python3
+    need_conda mdbook mdbook=0.5
+    PATH=$TOOLS/mdbook/bin:$PATH docs/tools/book "$SCRATCH/book"
+}
+
 # The rules of these four steps are in crates/xtask/src/rules.rs.
 layout() {
     cargo xtask layout
@@ -41,6 +48,8 @@ plain_words() {
 
 pages() {
     cargo xtask pages
+    need_programs python3
+    crates/bench/run --check
 }
 
 ignored_tests() {

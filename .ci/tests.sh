@@ -1,30 +1,21 @@
 # Steps that run the tests written in Rust.
 
-# The lines of the README that begin with $1.
-readme() {
-    grep -E "^$1" README.md || fail "README.md has no line \"$1\""
-}
-
 tests() {
-    local command
-    command=$(readme 'cargo test' | head -n 1)
-    [[ $command == 'cargo test --workspace' ]] || fail "the README tests with: $command"
-    $command
+    grep -qE '^cargo test --workspace( +#|$)' README.md || fail "README.md does not test with: cargo test --workspace"
+    cargo test --workspace
 }
 
+# The commands of the README and of the first guide, with the programs that the tests have built.
 first_commands() {
-    # With the program that the tests have built: whether the commands work does not depend on optimisation.
-    local line program
+    need_programs python3 ip:iproute2
     build_programs
-    program=$PROGRAMS/aryavarth
-    readme 'cargo run --release -- ' | head -n 2 >"$SCRATCH/commands"
-    mkdir "$SCRATCH/first"
-    while read -r line; do
-        echo "$ $line"
-        line=${line/cargo run --release --/\"$program\"}
-        (cd "$SCRATCH/first" && eval "$line" </dev/null) | tee "$SCRATCH/last"
-    done <"$SCRATCH/commands"
-    [[ $(cat "$SCRATCH/last") == john ]] || fail "the last command should have printed: john"
+    # With a network of their own if possible, as they use the port of Redis.
+    local page isolated=(unshare --net --map-root-user sh -c 'ip link set lo up && exec "$@"' --)
+    "${isolated[@]}" true 2>/dev/null || isolated=()
+    ! "${isolated[@]}" bash -c ': </dev/tcp/127.0.0.1/6379' 2>/dev/null || cannot_run "another server has port 6379"
+    for page in README.md docs/start.md; do
+        "${isolated[@]}" docs/tools/try-commands "$PROGRAMS" "$page"
+    done
 }
 
 # Runs tests and refuses if there were none, as when a filter no longer matches.
