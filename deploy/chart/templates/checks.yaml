@@ -43,9 +43,9 @@
 {{- $namespace := .Release.Namespace -}}
 {{- with lookup "apps/v1" "StatefulSet" $namespace $name -}}
   {{- $installed := dig "metadata" "annotations" "aryavarth/architecture" $architecture . -}}
-  {{- if not (has $installed (list $architecture "standalone")) -}}
-    {{- /* A server refuses a volume of another architecture. So the installed one may be the mistake, unless a pod serves with it. */ -}}
-    {{- range until (int .spec.replicas) -}}
+  {{- if ne $installed $architecture -}}
+    {{- /* A standalone server can be converted. Another architecture may be a mistake, unless a pod serves with it. */ -}}
+    {{- range until (eq $installed "standalone" | ternary 0 (int .spec.replicas)) -}}
       {{- $pod := lookup "v1" "Pod" $namespace (printf "%s-%d" $name .) -}}
       {{- $serves := dig "metadata" "annotations" "aryavarth/architecture" $installed $pod -}}
       {{- range dig "status" "conditions" list $pod -}}
@@ -55,7 +55,7 @@
       {{- end -}}
     {{- end -}}
     {{- if not $.Values.architecture -}}
-      {{- fail (printf "the architecture would change from %s to %s: set architecture to that of the volumes" $installed $architecture) -}}
+      {{- fail (printf "the architecture would change from %s to %s: set architecture, and replicas, to what you want" $installed $architecture) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

@@ -1,6 +1,8 @@
 {{- $name := include "aryavarth.fullname" . }}
 {{- $job := lookup "batch/v1" "Job" .Release.Namespace (print $name "-restore") }}
-{{- $isPending := or .Release.IsInstall (and $job (not (dig "status" "succeeded" 0 $job))) }}
+{{- /* After an installation that a hook has refused, the upgrade creates the first pod. */}}
+{{- $wasInstalled := or (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- $isPending := or .Release.IsInstall (not $wasInstalled) (and $job (not (dig "status" "succeeded" 0 $job))) }}
 {{- if and .Values.restore.from .Values.persistence.enabled $isPending }}
 # An empty volume does not show whether it is new or lost. This job runs once, from the installation until the first
 # server starts. Only so long does the name of the service resolve, which permits the restore.
@@ -20,4 +22,15 @@ spec:
   selector:
     {{- include "aryavarth.releaseLabels" . | nindent 4 }}
     app.kubernetes.io/component: restore
+---
+# A rollback to this revision would create the job again, and a lost volume would return to the moment of the backup.
+{{- $hook := include "aryavarth.hook" "pre-rollback" | fromYaml }}
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-refuse" "annotations" $hook) | nindent 2 }}
+spec:
+  backoffLimit: 0
+  template:
+    {{- include "aryavarth.jobPod" (dict "root" . "component" "refuse") | nindent 4 }}
+          command: [sh, -c, 'echo "this revision restores a backup: upgrade with its values instead, without restore.from"; exit 1']
 {{- end }}

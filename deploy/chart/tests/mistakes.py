@@ -59,15 +59,18 @@ def forgotten_restore(release):
         assert "left from a standalone server" in refusal(release.install, None)
         release.delete_claim(FIRST)
 
-        release.install("restored", {**values, "restore.from": url("kv"), "config.backup-to": ""})
+        # The installation fails because of a typing error, and an upgrade completes it.
+        assert "not a size" in refusal(release.install, "restored", {**values, "restore.from": url("kv"), "config.backup-to": "", "config.maxmemory": "1x"})
+        release.upgrade("config.maxmemory=1Gi")
         assert release.ask(login, "GET", "key") == "old"
         release.ask(login, "SET", "key", "new")
         until("DNS has dropped the permit", lambda: "Name:" not in release.execute(FIRST, "busybox", "nslookup", release.host(f"{NAME}-restore")).stdout)
         release.lose(FIRST, with_volume=True)
         await_last_words(release, "restore", "nothing was restored")
-        # An upgrade does not renew the permit.
+        # Neither an upgrade nor a rollback renews the permit.
         release.upgrade("podLabels.a=b", waits=False)
-        assert not release.list("jobs", "apis/batch/v1")
+        assert "this revision restores a backup" in refusal(release.helm, "rollback", "kv")
+        assert f"{NAME}-restore" not in [job["metadata"]["name"] for job in release.list("jobs", "apis/batch/v1")]
         release.upgrade("restore.from=", waits=False)
         release.harmed.update(release.uids().values())
         run("kubectl", "--namespace", release.namespace, "delete", "pod", FIRST)

@@ -130,7 +130,8 @@ def standalone(release):
     with release.step("loss of the pod", allows_errors=True):
         release.lose(f"{NAME}-0")
     with release.step("from 1 to 3 pods", allows_errors=True):
-        notes = release.upgrade("replicas=3", waits=False)
+        assert "would change from standalone" in refusal(release.upgrade, "replicas=3,architecture=")
+        notes = release.upgrade("replicas=3,architecture=replication", waits=False)
         [restart] = [line for line in notes.splitlines() if " delete pod " in line]
         # As an operator, wait until the controller has seen the change.
         until("the new pods exist", lambda: len(release.pods()) == 3)
