@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: .ci/run tests
+      - run: .ci/run tests 'first commands'
 
   # The other tests need Linux: its /proc, and its many loopback addresses.
   macos:
@@ -47,7 +47,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run formatting layout 'plain words' pages 'ignored tests' lints workflows 'library package'
+      - run: .ci/run formatting layout 'plain words' pages book 'ignored tests' lints workflows 'library package'
 
   oldest-rust:
     runs-on: ubuntu-24.04
