@@ -95,7 +95,7 @@ def swap(part):
 
 def front(results):
     """The block of README.md."""
-    if not all(name in results for name in PLOTTED):
+    if not all(name in results for _, name, _, _ in FRONT):
         return None
     columns = [it["name"] for it in results["synced"]["contestants"]]
     rows = []
@@ -108,22 +108,28 @@ def front(results):
         return factor(ratio(results[name], results[name]["rows"][key], contestant).value)
 
     relaxed, replicated = "Aryavarth, everysec", "Aryavarth, replicated"
-    runs = [results[name]["run"] for name in PLOTTED]
+    runs = [results[name]["run"] for name in PLOTTED if name in results]
     commits, dates, counts = (", ".join(sorted({str(run[key]) for run in runs})) for key in ("commit", "date", "runs"))
     notes = (
-        "The ratio is to the best peer of the row. **Bold** rows are lost; with ≈, the runs overlap. † Kvrocks does not sync. "
+        "The ratio is to the best peer of the row. **Bold** marks a row in which a peer is better; with ≈, the runs overlap. † Kvrocks does not sync. "
         f"No server has a memory limit. The last three rows have {results['memory']['setup']} "
         f"Medians of {counts} runs on {runs[0]['machine']['cores']} cores; commit `{commits}`, {dates}."
     )
     facts = [
         f"If Aryavarth has `appendfsync everysec`, the ratios of the second and third row become {times('defaults', 'set-50', relaxed)} "
         f"and {times('defaults', 'set-1', relaxed)}. A power cut then loses about a second of writes.",
-        f"Three replicated nodes do {times('cluster', 'puts-64', replicated)} times the synced writes of etcd 3.4 and "
-        f"{times('cluster', 'gets-64', replicated)} times its reads, with 64 connections.",
-        f"Beside the best of RocksDB, LMDB, redb, fjall and SurrealKV, the library has the ratio {times('embedded', 'get-1', 'Aryavarth')} "
-        f"for gets, {times('embedded', 'synced-32', 'Aryavarth')} for synced sets of 32 threads, and "
-        f"{times('embedded', 'busy-scan', 'Aryavarth, ordered')} for scans beside a writer.",
     ]
+    if "cluster" in results:
+        facts.append(
+            f"Three replicated nodes do {times('cluster', 'puts-64', replicated)} times the synced writes of etcd 3.4 and "
+            f"{times('cluster', 'gets-64', replicated)} times its reads, with 64 connections."
+        )
+    if "embedded" in results:
+        facts.append(
+            f"Beside the best of RocksDB, LMDB, redb, fjall and SurrealKV, the library has the ratio {times('embedded', 'get-1', 'Aryavarth')} "
+            f"for gets, {times('embedded', 'synced-32', 'Aryavarth')} for synced sets of 32 threads, and "
+            f"{times('embedded', 'busy-scan', 'Aryavarth, ordered')} for scans beside a writer."
+        )
     bullets = "\n".join("- " + paragraph(fact).replace("\n", "\n  ") for fact in facts)
     return "\n\n".join([grid(["", "durability", *columns, "ratio"], rows, 2), paragraph(notes), bullets])
 
