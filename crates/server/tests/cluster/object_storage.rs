@@ -167,13 +167,15 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
         &mut client,
         &[("SET saved 1 PX 1500", "OK"), ("PERSIST saved", "1"), ("SET brief 1 PX 1500", "OK")],
     );
-    let deadline = SystemTime::now() + Duration::from_millis(1500);
+    // After a crash, the server's clock starts up to two seconds ahead. A restored store has the
+    // wall clock. The reply is negative if the key has expired already.
+    let deadline = ask(&mut client, "PEXPIRETIME brief").parse().unwrap_or(0);
+    let deadline = SystemTime::UNIX_EPOCH + Duration::from_millis(deadline);
     let position = ask(&mut client, "CHANGES $").split(' ').nth(1).unwrap().to_owned();
     let before = bucket.moment();
     drop(server);
     let server = site.start_single(0, bucket.settings(&[]));
     let mut client = connect(&site, 0);
-    // By the wall clock: after a crash, the server's own clock starts up to two seconds ahead.
     eventually("the deadline does not pass", || SystemTime::now() > deadline);
     expect(&mut client, &[("DEL a:list", "1"), ("SWAPDB 0 3", "OK"), ("SET last 1", "OK")]);
     bucket.moment();
@@ -182,7 +184,8 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
     for until in [&before, &position] {
         bucket.inspect(&["--until", until], |it| {
             expect(it, &[("LLEN a:list", "4999"), ("HGET a:hash f", "3"), ("XLEN stream", "2")]);
-            expect(it, &[("TTL saved", "-1"), ("EXISTS brief last", "0"), ("FCALL f 0", "7")]);
+            expect(it, &[("TTL saved", "-1"), ("EXISTS brief", "0"), ("EXISTS last", "0")]);
+            expect(it, &[("FCALL f 0", "7")]);
             assert_ne!(ask(it, "HTTL fields FIELDS 1 f"), "[-1]");
             expect(it, &[("HLEN fields", "2")]);
             assert!((500..1000).contains(&ask(it, "TTL timed").parse::<i64>().unwrap()));
