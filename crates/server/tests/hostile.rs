@@ -536,7 +536,8 @@ fn watched_keys_cost_time_and_memory_by_their_number_only() {
     client.ask(&watch, 5);
     host.wait_until("their memory", |server| server.data.memory.total() > 100_000 * 100);
     assert_eq!(client.ask(b"UNWATCH\r\n", 5), "+OK\r\n");
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    // An unoptimised build takes seconds. A search through all keys for each would take minutes.
+    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
     host.wait_until("their end", |server| server.data.memory.total() < 1 << 20);
     host.assert_undisturbed();
 }
