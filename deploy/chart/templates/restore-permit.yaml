@@ -22,15 +22,15 @@ spec:
   selector:
     {{- include "aryavarth.releaseLabels" . | nindent 4 }}
     app.kubernetes.io/component: restore
+{{- /* A rollback to this revision creates the job again. So a hook first creates a service whose name revokes the permit. */}}
+{{- /* An installation deletes that service. A hook that fails a rollback would leave the Helm release pending. */}}
+{{- range $event, $deletion := dict "pre-rollback" "before-hook-creation" "pre-install" "before-hook-creation,hook-succeeded" }}
+{{- $hook := dict "helm.sh/hook" $event "helm.sh/hook-delete-policy" $deletion }}
 ---
-# A rollback to this revision would create the job again, and a lost volume would return to the moment of the backup.
-{{- $hook := include "aryavarth.hook" "pre-rollback" | fromYaml }}
-apiVersion: batch/v1
-kind: Job
-metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-refuse" "annotations" $hook) | nindent 2 }}
+apiVersion: v1
+kind: Service
+metadata: {{- include "aryavarth.metadata" (dict "root" $ "suffix" "-revoked" "annotations" $hook) | nindent 2 }}
 spec:
-  backoffLimit: 0
-  template:
-    {{- include "aryavarth.jobPod" (dict "root" . "component" "refuse") | nindent 4 }}
-          command: [sh, -c, 'echo "this revision restores a backup: upgrade with its values instead, without restore.from"; exit 1']
+  ports: [{port: 1}]
+{{- end }}
 {{- end }}

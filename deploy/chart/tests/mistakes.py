@@ -69,8 +69,12 @@ def forgotten_restore(release):
         await_last_words(release, "restore", "nothing was restored")
         # Neither an upgrade nor a rollback renews the permit.
         release.upgrade("podLabels.a=b", waits=False)
-        assert "this revision restores a backup" in refusal(release.helm, "rollback", "kv")
         assert f"{NAME}-restore" not in [job["metadata"]["name"] for job in release.list("jobs", "apis/batch/v1")]
+        release.helm("rollback", "kv", waits=False)
+        until("the job runs again", lambda: release.endpoints(f"{NAME}-restore"))
+        release.harmed.update(release.uids().values())
+        run("kubectl", "--namespace", release.namespace, "delete", "pod", FIRST)
+        await_last_words(release, "restore", "nothing was restored")
         release.upgrade("restore.from=", waits=False)
         release.harmed.update(release.uids().values())
         run("kubectl", "--namespace", release.namespace, "delete", "pod", FIRST)

@@ -80,7 +80,7 @@ class Release:
     def endpoints(self, service):
         """The ready endpoints of a service, each with its ports by name."""
         slices = self.list(f"endpointslices?labelSelector=kubernetes.io/service-name={service}", "apis/discovery.k8s.io/v1")
-        return [(endpoint, {port["name"]: port["port"] for port in part["ports"]})
+        return [(endpoint, {port["name"]: port["port"] for port in part["ports"] or []})
                 for part in slices for endpoint in part["endpoints"] or [] if endpoint["conditions"]["ready"]]
 
     def put_secret(self, name, data):

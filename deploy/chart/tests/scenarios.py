@@ -137,7 +137,7 @@ def standalone(release):
         until("the new pods exist", lambda: len(release.pods()) == 3)
         run(*restart.split())
         release.await_nodes(3)
-    assert "the architecture cannot change" in refusal(release.upgrade, "replicas=1")
+    assert "the architecture cannot change" in refusal(release.upgrade, "replicas=1,architecture=standalone")
     with release.step("upgrade after an unfinished scale-in"):
         scale(release, 4)
         release.operate("drain", f"{release.host(f'{NAME}-3.{NAME}-headless')}:6379", "--until-done")
