@@ -52,9 +52,10 @@ def ratio_cell(found):
 
 def origin(part):
     run, machine = part["run"], part["run"]["machine"]
+    cpu = machine["cpu"].replace(" Processor", "")
     busy = f" **Other work used {machine['busy_percent']} % of the CPUs.**" * (machine["busy_percent"] > 10)
     return (
-        f"Commit `{run['commit']}`, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {machine['cpu']}, "
+        f"Commit `{run['commit']}`, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {cpu}, "
         f"{machine['memory_gb']} GB, {machine['file_system']} with {machine['syncs_per_second']:,} syncs a second.{busy}"
     )
 
