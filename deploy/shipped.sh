@@ -1,4 +1,4 @@
-# What `release`, `archive` and `debian-package` share. They read it with `source`.
+# What `release`, `archive`, `debian-package` and `image` share. They read it with `source`.
 # shellcheck shell=bash disable=SC2034
 
 deploy=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
