@@ -1,5 +1,4 @@
 """Clients that hide as little as possible, and a writer that records what they see."""
-import os
 import ssl
 import time
 
@@ -12,11 +11,6 @@ TIMEOUT = 30
 
 class Closed(OSError):
     """The server has closed a connection. It does so when its leader changes, and when it stops."""
-
-
-def is_overloaded():
-    """Whether nodes may wait so long for a CPU that shards lose their leaders."""
-    return os.getloadavg()[0] > 8 * os.cpu_count()
 
 
 class Connection(resp.Connection):
@@ -36,13 +30,6 @@ class Client:
     def __init__(self, find_address, login=(), tls=None):
         self.find_address, self.login, self.tls = find_address, login, tls
         self.connection = None
-        # Errors that only an overloaded machine excuses.
-        self.excused = 0
-
-    def excuse(self):
-        overloaded = is_overloaded()
-        self.excused += overloaded
-        return overloaded
 
     def ask(self, *words):
         address, deadline = None, time.monotonic() + TIMEOUT
@@ -57,16 +44,11 @@ class Client:
             except ErrorReply as error:
                 kind, *details = str(error).split()
                 # Each client of Redis Cluster also repeats a command after TRYAGAIN.
-                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN", "UNKNOWN") and self.excuse())
-                if not is_passing or time.monotonic() > deadline:
+                if kind not in ("MOVED", "TRYAGAIN") or time.monotonic() > deadline:
                     raise
                 if kind == "MOVED":
                     host, port = details[1].split(":")
                     address = host, int(port)
-            except (ConnectionRefusedError, TimeoutError):
-                # Without a leader no pod is ready, and the services refuse connections.
-                if not self.excuse() or time.monotonic() > deadline:
-                    raise
             except Closed:
                 if time.monotonic() > deadline:
                     raise

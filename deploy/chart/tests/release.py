@@ -198,11 +198,9 @@ class Release:
             writer.await_progress()
         errors = [error for writer in self.writers for error in writer.errors]
         assert allows_errors or not errors, f"{name}: {len(errors)} errors of clients, first {errors[:5]}"
-        excused = sum(writer.client.excused for writer in self.writers)
         for writer in self.writers:
             writer.errors.clear()
-            writer.client.excused = 0
-        print(f"        {self.namespace}: {name} ({time.monotonic() - begun:.0f} s, {len(errors)} errors, {excused} more during overload)", flush=True)
+        print(f"        {self.namespace}: {name} ({time.monotonic() - begun:.0f} s, {len(errors)} errors)", flush=True)
 
 
 def pod_of(node):
