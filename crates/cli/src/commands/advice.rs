@@ -58,7 +58,7 @@ impl Context {
     /// no store may mean that server.
     pub fn warn_of_local_server(&self, style: Style) {
         let Location::Directory(directory) = &self.location else { return };
-        if self.needs_directory() || matches!(self.command, "backups" | "completions" | "serve") {
+        if self.needs_directory() {
             return;
         }
         let server = SocketAddr::from((Ipv4Addr::LOCALHOST, Address::local().port));

@@ -208,7 +208,7 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
     if let Location::Server(endpoint) = &context.location {
         refuse_database(&endpoint.address, &arguments.command)?;
     }
-    if arguments.is_dir_default {
+    if arguments.is_dir_default && arguments.command.may_have_server() {
         context.warn_of_local_server(output.style());
     }
     dispatch(arguments.command, &context, output).map_err(|failure| context.advise(failure))

@@ -140,7 +140,7 @@ impl EngineStore {
         newest: Sequence,
     ) -> Result<Leftover> {
         let sections = self.unowned_sections(shard, split_off);
-        let mut scan = self.begin_shard_scan(shard, sections, Sequence(newest.0 + 1))?;
+        let mut scan = self.begin_shard_scan(shard, sections, newest.next())?;
         let (mut removed, mut throttle) = (WriteBatch::new(), Throttle::begin());
         let left = Cell::new(Leftover::Nothing);
         let mut known = None;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{
-    Effect, EntryRef, Error, Pledge, ReplicatedLog, ResetWrites, Result, ScanStatus, Sequence,
-    ShardScan, WriteBatch,
+    Effect, EntryRef, Error, Pledge, ReplicatedLog, ResetWrites, Result, ScanStatus, ShardScan,
+    WriteBatch,
 };
 
 use super::bookmark::Bookmark;
@@ -49,7 +49,7 @@ impl ShardData for EngineStore {
             (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
         // Records written after this call reach the follower as entries. The scan would find them
         // again whenever compaction moves them.
-        let older_than = Sequence(self.store.last_version().0 + 1);
+        let older_than = self.store.last_version().next();
         let scan = Some(self.begin_shard_scan(shard, sections, older_than)?);
         Ok(Box::new(Export { from: self.clone(), shard, keys, scan }))
     }
