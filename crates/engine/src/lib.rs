@@ -133,6 +133,7 @@ mod for_servers {
     pub use crate::store::scrub::{Condition, CorruptContent, CorruptPlace, Repaired, Scrub};
     pub use crate::store::shard_scan::{ScanStatus, ShardScan};
     pub use crate::store::two_step::Appended;
+    pub use crate::store::watcher::Watcher;
 }
 
 #[cfg(feature = "ordered-index")]

@@ -7,7 +7,7 @@ pub const MAX_FILE_LINES: usize = 700;
 pub const MAX_FILES_WITH_METHODS: usize = 5;
 pub const MAX_CRATE_LINES: usize = 40_000;
 /// Crates with a limit of their own.
-pub const LONGER_CRATES: &[(&str, usize)] = &[("engine", 50_700)];
+pub const LONGER_CRATES: &[(&str, usize)] = &[("engine", 50_750)];
 
 /// Limits of a central struct. They only fall: state belongs to its feature, and a function takes
 /// what it needs.

@@ -90,6 +90,7 @@ impl Contents {
             });
             Reporter(self).report(replacements, guard);
         }
+        self.watching.changing(changes.clone().map(|(key, change)| (change.keyspace, key)));
         let (mut hashed, mut ordered) = (Vec::new(), Vec::new());
         for LockedIndex { index, changes, .. } in indexes {
             match index {
@@ -109,6 +110,7 @@ impl Contents {
             return Ok(());
         };
         let report = |replaced: Replaced| {
+            self.watching.changing([(change.keyspace, key)].into_iter());
             if self.metering.is_on() {
                 Reporter(self)
                     .report([(&**keyspace, replaced.replacement(change))].into_iter(), guard);

@@ -20,6 +20,7 @@ use crate::store::Entry;
 use crate::store::meter::Metering;
 use crate::store::previous::Wanted;
 use crate::store::reader::EntryRef;
+use crate::store::watcher::Watching;
 
 /// The segments and indexes of an open store. [`apply`](super::apply) changes the indexes.
 #[derive(Debug)]
@@ -32,6 +33,7 @@ pub struct Contents {
     pub hides_keys: AtomicBool,
     /// In a box, as writers take its lock.
     pub metering: Box<Metering>,
+    pub watching: Box<Watching>,
     access: StoreAccess,
     closed: AtomicBool,
 }
@@ -39,7 +41,8 @@ pub struct Contents {
 impl Contents {
     pub fn new(segments: Arc<Segments>, keyspaces: Keyspaces, access: StoreAccess) -> Contents {
         let (hides_keys, closed) = (AtomicBool::new(false), AtomicBool::new(false));
-        Contents { segments, keyspaces, hides_keys, metering: Box::default(), access, closed }
+        let (metering, watching) = Default::default();
+        Contents { segments, keyspaces, hides_keys, metering, watching, access, closed }
     }
 
     /// Fails if the store is closed.

@@ -169,6 +169,7 @@ impl KeyspaceChange<'_> {
         keyspace.set_removed_ranges(ranges);
         batch.commit();
         self.contents.metering.recount(number);
+        self.contents.watching.cleared(number);
         self.appender.in_flight.remove_all(number, |key| span.contains(key));
         self.abandoned.add(before.cursor(ranks.start).take(removed as usize), &guard);
         drop((self, guard));
@@ -180,8 +181,11 @@ impl KeyspaceChange<'_> {
     fn empty(&mut self, keyspace: &KeyspaceState, last: Sequence) {
         self.appender.in_flight.clear(keyspace.number);
         let guard = pin();
+        // Before, so that no snapshot is ahead of the watcher; afterwards, as it may have read old keys.
+        self.contents.watching.cleared(keyspace.number);
         let removed = keyspace.clear(last, &self.contents.segments, &guard);
         self.contents.metering.clear(keyspace.number);
+        self.contents.watching.cleared(keyspace.number);
         self.abandoned.add(removed, &guard);
     }
 }

@@ -52,6 +52,7 @@ pub mod transaction;
 pub mod two_step;
 pub mod typed;
 pub mod verify;
+pub mod watcher;
 pub mod write;
 
 use std::ops::Deref;
