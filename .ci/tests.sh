@@ -18,6 +18,14 @@ first_commands() {
     done
 }
 
+# The guide downloads packages and a model, so it cannot have a network of its own.
+search_by_meaning() {
+    need_python
+    build_programs
+    ! bash -c ': </dev/tcp/127.0.0.1/6379' 2>/dev/null || cannot_run "another server has port 6379"
+    docs/tools/try-commands --examples "$PROGRAMS" docs/search-by-meaning.md
+}
+
 # Runs tests and refuses if there were none, as when a filter no longer matches.
 must_test() {
     local output

@@ -24,7 +24,7 @@ class Packages:
     def python(self, application):
         # An application with a list of its own needs versions that the others cannot use.
         own = application.file.with_suffix(".txt")
-        versions = own if own.exists() else self.here / "python" / "requirements.txt"
+        versions = own if own.exists() else self.here / "python" / (application.note("Packages:") or "requirements.txt")
         folder = self.target / f"python-{versions.stem}"
         python = folder / "bin" / "python"
         require("python3")

@@ -2,15 +2,19 @@
 
 import asyncio
 import importlib
+import math
 import os
+import re
 import subprocess
 import sys
 import time
+import zlib
 from contextlib import contextmanager
 
 URL = os.environ["REDIS_URL"]
 HOST = os.environ["REDIS_HOST"]
 PORT = int(os.environ["REDIS_PORT"])
+DIMENSIONS = 256
 
 
 def run(name):
@@ -24,6 +28,15 @@ def run(name):
 
 def same(got, want, what="values"):
     assert got == want, f"{what}: got {got!r}, want {want!r}"
+
+
+def embed(text):
+    """Replaces a language model: the more words two texts share, the closer are their vectors."""
+    vector = [0.0] * DIMENSIONS
+    for word in re.findall(r"\w+", text.lower()):
+        vector[zlib.crc32(word.encode()) % DIMENSIONS] += 1
+    length = math.hypot(*vector) or 1
+    return [number / length for number in vector]
 
 
 def wait_for(what, condition, seconds=60):

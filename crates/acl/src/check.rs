@@ -120,6 +120,17 @@ impl User {
         self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
     }
 
+    /// Whether a permitted command may use every key of database 0 with a prefix.
+    pub fn permits_prefix(&self, spec: &Spec, prefix: &[u8], flags: KeyFlags) -> bool {
+        let is_candidate =
+            |it: &&Selector| it.allows_some(spec) && it.databases.contain(Database::FIRST);
+        let candidates = || self.all_selectors().filter(is_candidate);
+        let covers = |it: &Selector| it.allows_prefix(prefix, flags);
+        // A selector for some first arguments may not be the one that has permitted the command.
+        let all_cover = || candidates().all(covers);
+        candidates().any(|it| covers(it) && (it.allows_command(spec, None) || all_cover()))
+    }
+
     /// Whether the user may subscribe to a channel, or to a pattern.
     pub fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_selectors().any(|selector| selector.allows_channel(name, is_pattern))

@@ -58,6 +58,10 @@ impl Databases {
         }
     }
 
+    pub(super) fn contain(&self, database: Database) -> bool {
+        !matches!(self, Databases::Only(allowed) if !allowed.contains(&database.0.into()))
+    }
+
     /// The rule. `None` for all databases, so that Redis can read the user, too.
     pub(super) fn describe(&self) -> Option<Vec<u8>> {
         let Databases::Only(allowed) = self else { return None };

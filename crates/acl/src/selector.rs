@@ -350,6 +350,19 @@ impl Selector {
                 .any(|pattern| pattern.access.covers(flags) && pattern.pattern.matches(key))
     }
 
+    /// Whether one pattern allows that with every key that has this prefix.
+    pub fn allows_prefix(&self, prefix: &[u8], flags: KeyFlags) -> bool {
+        // The second key shows that the last `*` is neither escaped nor in brackets.
+        let longer = [prefix, b"\0\0"].concat();
+        self.all_keys
+            || self.patterns.iter().any(|KeyPattern { pattern, access }| {
+                access.covers(flags)
+                    && pattern.text().ends_with(b"*")
+                    && (pattern.text() == b"*"
+                        || pattern.matches(prefix) && pattern.matches(&longer))
+            })
+    }
+
     /// Whether it allows a channel. A pattern is allowed only if a rule has the same one.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |rule: &Pattern| match is_pattern {

@@ -67,6 +67,7 @@ pub fn counted(number: u64, thing: &str) -> String {
     let (thing, plural) = match thing.strip_suffix("library") {
         _ if number == 1 => (thing, ""),
         Some(kind) => (kind, "libraries"),
+        None if thing.ends_with("index") => (thing, "es"),
         None => (thing, "s"),
     };
     format!("{} {thing}{plural}", HumanCount(number))

@@ -19,6 +19,7 @@ mod connection;
 mod info;
 mod login;
 mod psync;
+mod search;
 mod sentinel;
 mod stream;
 
@@ -28,4 +29,5 @@ pub use connection::{Connection, ConnectionError};
 pub use info::Info;
 pub use login::Login;
 pub use psync::RdbLength;
+pub use search::SearchIndex;
 pub use stream::{ConnectError, Stream, Tls, connect_tcp};

@@ -22,11 +22,12 @@ const DEFAULT_COUNT: u64 = 10;
 /// Number of hashes.
 const HASHES: u64 = 1 << 32;
 
-/// Whether a command has the option `NOVALUES`.
+/// The type whose elements a command returns. Two types have an option to leave out the values.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum NoValues {
-    Allowed,
-    Refused,
+pub(super) enum Scanned {
+    Hash,
+    Set,
+    SortedSet,
 }
 
 /// One call of `HSCAN`, `SSCAN` or `ZSCAN`.
@@ -38,9 +39,9 @@ pub(super) struct ElementScan<'a> {
 
 impl<'a> ElementScan<'a> {
     /// Parses a whole request. Fails only if the cursor is invalid.
-    pub(super) fn parse(args: Args<'a>, no_values: NoValues) -> Result<Self, CommandError> {
+    pub(super) fn parse(args: Args<'a>, scanned: Scanned) -> Result<Self, CommandError> {
         let cursor = parse_cursor(&args[2])?;
-        Ok(ElementScan { cursor, options: ScanOptions::parse(args.from(3), no_values) })
+        Ok(ElementScan { cursor, options: ScanOptions::parse(args.from(3), scanned) })
     }
 
     /// The range of hashes whose elements the call returns, if the collection has `length` elements.
@@ -69,19 +70,24 @@ impl<'a> ElementScan<'a> {
 struct ScanOptions<'a> {
     count: u64,
     pattern: Option<&'a [u8]>,
-    /// `NOVALUES`: only the names are returned.
+    /// `NOVALUES` or `NOSCORES`: only the names are returned.
     is_without_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
     /// # Errors
     /// If an option is unknown or has no valid value.
-    fn parse(args: Args<'a>, no_values: NoValues) -> Result<ScanOptions<'a>, CommandError> {
+    fn parse(args: Args<'a>, scanned: Scanned) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
-        let mut number = 0;
+        let (mut number, mut refusal) = (0, None);
         while number < args.len() {
-            if args.is(number, "NOVALUES") {
+            if args.is(number, "NOVALUES") || args.is(number, "NOSCORES") {
+                let (taker, text) = match args.is(number, "NOVALUES") {
+                    true => (Scanned::Hash, "ERR NOVALUES option can only be used in HSCAN"),
+                    false => (Scanned::SortedSet, "ERR NOSCORES option can only be used in ZSCAN"),
+                };
+                refusal = refusal.or((scanned != taker).then_some(text));
                 options.is_without_values = true;
                 number += 1;
                 continue;
@@ -98,10 +104,7 @@ impl<'a> ScanOptions<'a> {
             }
             number += 2;
         }
-        if options.is_without_values && no_values == NoValues::Refused {
-            return Err(CommandError::text("ERR NOVALUES option can only be used in HSCAN"));
-        }
-        Ok(options)
+        refusal.map_or(Ok(options), |text| Err(CommandError::text(text)))
     }
 }
 
@@ -160,7 +163,7 @@ impl<'r> Page<'r> {
         self.found.add().bulk(name);
     }
 
-    /// Adds the value of the last element, unless `NOVALUES` was given.
+    /// Adds the value of the last element, unless only names are wanted.
     pub(super) fn add_value(&mut self, value: &[u8]) {
         if !self.is_without_values {
             self.found.add().bulk(value);

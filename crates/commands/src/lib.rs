@@ -20,6 +20,7 @@ mod geo;
 mod hash;
 pub mod help;
 mod hyperloglog;
+mod json;
 pub mod keywords;
 mod list;
 mod random_elements;
@@ -35,13 +36,14 @@ use aryavarth_data::handles::context::Handler;
 use self::definition::{Family, family};
 use self::generic::{dump, expiry, keyspace, object, random_key, rename, scan, sort};
 use self::list::{items, lpos, moves};
-use self::string::{compare, counters, lcs, substrings, whole};
+use self::string::{bounded, compare, counters, lcs, substrings, whole};
 
 /// Lists of commands, such as those of `COMMAND` and `ACL CAT`, are in this order.
 pub const FAMILIES: &[Family<Handler>] = &[
     family("string", "string", whole::COMMANDS),
     family("string", "string", substrings::COMMANDS),
     family("string", "string", counters::COMMANDS),
+    family("string", "string", bounded::COMMANDS),
     family("string", "string", lcs::COMMANDS),
     family("string", "string", compare::COMMANDS),
     family("bitmap", "bitmap", bitmap::COMMANDS),
@@ -54,6 +56,8 @@ pub const FAMILIES: &[Family<Handler>] = &[
     family("stream", "stream", stream::groups::COMMANDS),
     family("stream", "stream", stream::pending::COMMANDS),
     family("stream", "stream", stream::claims::COMMANDS),
+    family("stream", "stream", stream::release::COMMANDS),
+    family("stream", "stream", stream::producers::COMMANDS),
     family("stream", "stream", stream::info::COMMANDS),
     family("hash", "hash", hash::read::COMMANDS),
     family("hash", "hash", hash::write::COMMANDS),
@@ -75,6 +79,7 @@ pub const FAMILIES: &[Family<Handler>] = &[
     family("geo", "geo", geo::search::COMMANDS),
     family("hyperloglog", "hyperloglog", hyperloglog::COMMANDS),
     family("bf", "bloom", bloom::COMMANDS),
+    family("json", "json", json::COMMANDS),
     family("generic", "keyspace", keyspace::COMMANDS),
     family("generic", "keyspace", expiry::COMMANDS),
     family("generic", "keyspace", rename::COMMANDS),

@@ -221,7 +221,9 @@ impl WorkerStats {
 
     /// Counts an error by its code, the first word of its text.
     pub fn error(&self, text: &str) {
-        let code = text.split(' ').next().unwrap_or(text);
+        // Some errors of searches begin with a name that the client has chosen.
+        let is_code = |word: &&str| !word.contains([':', '\r', '\n']);
+        let code = text.split(' ').next().filter(is_code).unwrap_or("ERR");
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;

@@ -28,6 +28,11 @@ impl ClientMemory {
         ClientMemory { total: AtomicUsize::new(0), default_limit, usable }
     }
 
+    /// The memory that the process can use, in bytes.
+    pub fn usable(&self) -> u64 {
+        self.usable
+    }
+
     /// See [`memory_for_input`].
     pub(crate) fn for_input(&self) -> u64 {
         memory_for_input(self.usable)

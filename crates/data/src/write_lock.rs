@@ -5,13 +5,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::Data;
+use aryavarth_cluster::Clustered;
+use aryavarth_replication::RecordsLock;
 use aryavarth_values::elements::CollectionId;
-use aryavarth_write_path::{BatchId, Locked, QueueIds, State};
+use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, State};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, LOST};
 
 /// Time for the commands that have waited for a lock to run, before their keys are locked again.
 const PAUSE: Duration = Duration::from_millis(2);
+
+/// Number of attempts to lock the records of a shard, and the delay between them.
+const LOCK_ATTEMPTS: u32 = 1000;
+const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 
 const PENDING_WRITES: CommandError = CommandError::retry(
     "TRYAGAIN A shard of this node has pending writes and no majority; nothing was done",
@@ -81,4 +87,22 @@ impl Drop for WriteLock<'_> {
         }
         queues.for_each(|queue| queue.remove_lock(&self.locked));
     }
+}
+
+/// Stops this node from applying entries of a shard. For threads other than workers, as it waits.
+///
+/// # Errors
+/// If the records cannot be locked in time, as during a snapshot.
+pub fn lock_records(
+    cluster: Option<&Clustered>,
+    queue_id: QueueId,
+) -> Result<RecordsLock, CommandError> {
+    for _ in 0..LOCK_ATTEMPTS {
+        let shards = cluster.map(|cluster| &cluster.shards);
+        if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
+            return Ok(lock);
+        }
+        std::thread::sleep(LOCK_INTERVAL);
+    }
+    Err(LOST)
 }

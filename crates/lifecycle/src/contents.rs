@@ -7,8 +7,8 @@ use aryavarth_resp::Value;
 
 use crate::client::{Client, Words, text, words, words_with};
 use crate::failure::{Failure, Result, linger, retry};
-use crate::filters;
 use crate::site::Endpoint;
+use crate::{filters, indexes};
 
 /// Deadlines within this many milliseconds are awaited before data is compared.
 const SOON: i64 = 3000;
@@ -61,7 +61,7 @@ impl Contents {
             let replies = Client::connect(port)?.require(&commands)?;
             for (database, replies) in DATABASES.zip(replies.chunks(2)) {
                 let keys = replies[1].elements().iter().filter_map(Value::bytes);
-                let keys = keys.filter(|key| !filters::is_own(key));
+                let keys = keys.filter(|key| !filters::is_own(key) && !indexes::is_own(key));
                 names.extend(keys.map(|key| (database, key.to_vec())));
             }
         }
@@ -78,6 +78,7 @@ impl Contents {
         let describe =
             |it: &Value| text(it.field("library_name")) + " " + &text(it.field("library_code"));
         contents.libraries = libraries.elements().iter().map(describe).collect();
+        contents.libraries.retain(|library| !indexes::is_definition(library));
         contents.libraries.sort();
         Ok(contents)
     }
@@ -163,6 +164,7 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
             "hash" => "HGETALL ?",
             "zset" => "ZRANGE ? 0 -1 WITHSCORES",
             "stream" => "XINFO STREAM ? FULL COUNT 0",
+            "ReJSON-RL" => "JSON.GET ?",
             _ => "DUMP ?",
         };
         reads.push(words_with(read, key));
@@ -232,6 +234,14 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
         }
         "stream" => stream_elements(value),
         "string" => vec![text(value)],
+        // Redis reorders the members of an object when it removes one.
+        "ReJSON-RL" => match value.bytes().map(serde_json::from_slice::<serde_json::Value>) {
+            Some(Ok(mut document)) => {
+                document.sort_all_objects();
+                vec![document.to_string()]
+            }
+            _ => vec![text(value)],
+        },
         // A payload, without the version of the server and the checksum.
         _ => match value.bytes().and_then(<[u8]>::split_last_chunk::<10>) {
             Some((payload, _)) => vec![text(&Value::Bulk(payload.to_vec()))],
@@ -246,6 +256,11 @@ fn stream_elements(stream: &Value) -> Vec<String> {
     let mut lines: Vec<String> = stream.field("entries").elements().iter().map(text).collect();
     for name in ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"] {
         lines.push(format!("{name} {}", text(stream.field(name))));
+    }
+    // Without producers, only Redis has these fields.
+    for (name, unused) in [("idmp-duration", 100), ("idmp-maxsize", 100), ("iids-tracked", 0)] {
+        let number = if let Value::Integer(number) = stream.field(name) { *number } else { unused };
+        lines.push(format!("{name} {number}"));
     }
     for group in stream.field("groups").elements() {
         let (name, last) = (text(group.field("name")), text(group.field("last-delivered-id")));

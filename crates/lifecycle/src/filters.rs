@@ -32,8 +32,7 @@ pub struct Filters {
 impl Filters {
     /// Adds items, or removes the filters if they cannot survive the step.
     pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
-        let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
-        if !step.event.keeps_filters || step.lines.iter().any(may_remove_all) {
+        if !step.keeps_own_keys() {
             if std::mem::take(self).items > 0 {
                 site.connect()?.require(&each("UNLINK ?"))?;
             }

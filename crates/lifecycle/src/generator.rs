@@ -64,7 +64,9 @@ impl<'a> Generator<'a> {
         let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
         let of_modules = rows.iter().filter(|row| row.condition.is_some_and(modules::is_named_by));
         // Once for each row: a run with modules is mainly about their types.
-        let families = TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
+        let mut families: Vec<_> =
+            TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
+        families.extend(rows.iter().map(|row| row.family).find(|family| *family == "producer"));
         Generator { random, rows, families, family: "", tag: "", last_key: String::new(), large: 0 }
     }
 
@@ -147,8 +149,11 @@ impl<'a> Generator<'a> {
     fn line_of(&mut self, family: &str) -> String {
         let rows = self.rows.iter().filter(|row| row.family == family);
         // Redis refuses `COPY` for most module types.
-        let rows =
-            rows.filter(|row| TYPES.contains(&self.family) || !row.pattern.starts_with("COPY"));
+        let rows = rows.filter(|row| {
+            TYPES.contains(&self.family)
+                || self.family == "producer"
+                || !row.pattern.starts_with("COPY")
+        });
         let patterns: Vec<&str> = rows.map(|row| row.pattern).collect();
         // The first row of a family creates its keys.
         let is_first = family != "any" && family != "soon" && self.random.u8(..5) == 0;

@@ -18,6 +18,7 @@ mod events;
 mod failure;
 mod filters;
 mod generator;
+mod indexes;
 mod modules;
 mod process;
 mod run;

@@ -8,6 +8,7 @@ use crate::client::{call, text};
 use crate::failure::{Failure, Result, fault};
 use crate::filters::Filters;
 use crate::generator::has_row;
+use crate::indexes::Indexes;
 use crate::script::Script;
 use crate::settings::SETTINGS;
 use crate::world::{Programs, World};
@@ -43,13 +44,15 @@ fn run_once(programs: &Programs, script: &Script) -> Option<Report> {
 
 fn play(programs: &Programs, script: &Script, files: &TempDir, steps: &mut usize) -> Result {
     let mut world = World::start(programs, &script.configuration, files.path())?;
-    let mut filters = Filters::default();
+    let (mut filters, mut indexes) = (Filters::default(), Indexes::default());
     for step in &script.steps {
         *steps += 1;
         let mut play_step = || {
             filters.prepare(&world.site.endpoint(), step)?;
+            indexes.prepare(&world, step)?;
             (step.event.action)(&mut world, &step.lines)?;
             world.check()?;
+            indexes.check(&world, step)?;
             filters.check(&world.site.endpoint())
         };
         play_step().map_err(|failure| failure.during(step.event.name))?;

@@ -27,6 +27,14 @@ pub struct Step {
     pub lines: Vec<String>,
 }
 
+impl Step {
+    /// Whether the keys that only our site has must survive it.
+    pub fn keeps_own_keys(&self) -> bool {
+        let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
+        self.event.keeps_filters && !self.lines.iter().any(may_remove_all)
+    }
+}
+
 impl Script {
     /// Whether the configuration allows each event.
     pub fn is_possible(&self) -> bool {

@@ -18,7 +18,11 @@ pub const RENAMED_COMMANDS: [&str; 5] = ["FLUSHALL", "FLUSHDB", "KEYS", "DEL", "
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "model",
-        choices: &[("redis-8.8", ""), ("valkey-9.1", "rdb-format valkey-9"), ("redis-7.0", "")],
+        choices: &[
+            ("redis-8.8", "replica-format redis-8.6"),
+            ("valkey-9.1", "rdb-format valkey-9"),
+            ("redis-7.0", ""),
+        ],
     },
     Setting {
         name: "topology",

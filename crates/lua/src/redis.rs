@@ -18,7 +18,7 @@ use crate::script::{Flags, sha1_hex};
 use crate::{commands, convert};
 
 /// The version of Redis whose scripts run here.
-const VERSION: (&str, u32) = ("7.4.0", 0x0007_0400);
+const VERSION: (&str, u32) = ("8.0.0", 0x0008_0000);
 const LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_DEBUG", LogLevel::Debug),
     ("LOG_VERBOSE", LogLevel::Verbose),

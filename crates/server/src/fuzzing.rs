@@ -10,10 +10,12 @@
 
 mod backup;
 mod data_files;
+mod json;
 mod lua;
 mod parse;
 mod redis_conf;
 mod script;
+mod search;
 mod tunnel;
 
 use std::path::PathBuf;
@@ -30,10 +32,12 @@ use aryavarth_settings::{Bytes, Config, Sources};
 
 pub use self::backup::backup;
 pub use self::data_files::{aof, rdb, replication};
+pub use self::json::json;
 pub use self::lua::lua;
 use self::parse::End;
 pub use self::redis_conf::redis_conf;
 use self::script::{Script, random};
+pub use self::search::search;
 pub use self::tunnel::tunnel;
 use crate::server::{LogState, Server};
 use crate::startup::{assemble, start_committer};

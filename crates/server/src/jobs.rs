@@ -30,6 +30,8 @@ const THREADS: usize = 3;
 const FETCHING: PoolKind = PoolKind { name: "aryavarth-get", most: 32, stack_size: 512 << 10 };
 /// Threads for scripts that run for long. They never delay jobs.
 const SCRIPTS: PoolKind = PoolKind { name: "aryavarth-lua", most: 4, stack_size: STACK_SIZE };
+/// Threads for searches, which may wait for an index or for other nodes.
+const SEARCHES: PoolKind = PoolKind { name: "aryavarth-search", most: 16, stack_size: STACK_SIZE };
 /// Interval between checks whether jobs have ended.
 const GLANCE: Duration = Duration::from_millis(1);
 
@@ -77,6 +79,7 @@ pub struct Jobs {
     tasks: JobQueue<Work>,
     fetches: Pool<Work>,
     scripts: Pool<Work>,
+    searches: Pool<Work>,
     background: JobQueue<Work>,
     /// One entry for each running job that writes.
     writers: Mutex<Vec<Weak<()>>>,
@@ -95,6 +98,7 @@ impl Jobs {
         threads.push(self.background.serve(named("aryavarth-alone".to_owned()), background)?);
         self.fetches.allow_threads();
         self.scripts.allow_threads();
+        self.searches.allow_threads();
         Ok(threads)
     }
 
@@ -140,6 +144,19 @@ impl Jobs {
     ) {
         let task = reply_work(worker, session, job, unfinished);
         self.send(server, (&self.scripts, &SCRIPTS), task);
+    }
+
+    /// As [`run`](Jobs::run), for a job that uses a search index.
+    pub fn run_search(
+        &self,
+        server: &Arc<Server>,
+        worker: usize,
+        session: &Session,
+        job: Job,
+        unfinished: Unfinished,
+    ) {
+        let task = reply_work(worker, session, job, unfinished);
+        self.send(server, (&self.searches, &SEARCHES), task);
     }
 
     /// Runs work that reads records from the disk.
@@ -195,7 +212,7 @@ impl Jobs {
     pub fn stop(&self) -> Vec<JoinHandle<()>> {
         self.tasks.close();
         self.background.close();
-        self.fetches.close().into_iter().chain(self.scripts.close()).collect()
+        [&self.fetches, &self.scripts, &self.searches].into_iter().flat_map(Pool::close).collect()
     }
 }
 

@@ -35,6 +35,7 @@ mod replacement;
 pub mod restore;
 pub mod run;
 mod scripting;
+mod search;
 mod sentinel;
 pub mod server;
 #[cfg(feature = "simulated-cluster")]

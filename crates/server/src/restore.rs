@@ -45,7 +45,7 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
     writer.flush(0)?;
     if !prefix.is_empty() {
         // An import of these keys must not replace newer functions.
-        writer.run(0, &cmd("FUNCTION").arg("FLUSH").packed())?;
+        writer.run(0, &aryavarth_data::changes::records::functions(None).packed())?;
     }
     // Only now, as a key with the prefix may have been renamed from any other.
     let (snapshot, mut kept) = (server.data.store.snapshot().map_err(failed)?, 0);

@@ -32,6 +32,7 @@ use aryavarth_connections::stats::diagnostics::Diagnostics;
 use aryavarth_connections::tls::Tls;
 use aryavarth_data::error::{CommandError, READ_ONLY_REPLICA};
 use aryavarth_data::{Data, Sender};
+use aryavarth_indexer::Indexer;
 use aryavarth_os::logging::Logging;
 use aryavarth_os::service_manager::{Progress, notify};
 use aryavarth_os::signals::Signal;
@@ -52,7 +53,6 @@ use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::Replica;
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
-use crate::scripting::function_store::FunctionStore;
 
 /// How writes reach the disk. A node of a cluster uses only the metrics.
 pub struct LogState {
@@ -88,8 +88,7 @@ pub struct Server {
     /// Threads for long work.
     pub jobs: Jobs,
     pub scripting: Scripting,
-    /// The libraries of functions.
-    pub functions: FunctionStore,
+    pub search: Indexer,
     /// The TLS configuration of new connections.
     pub tls: Tls,
     /// Set if `CONFIG SET log-level` may change the log of this process.

@@ -316,6 +316,7 @@ fn launch(
     jobs.push(measuring.map_err(Error::io("start a thread"))?);
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
+    jobs.push(start_indexing(&server).map_err(Error::io("start a thread"))?);
     jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     if server.cluster.is_some() {
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
@@ -346,6 +347,18 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     let queue = Arc::clone(&server.log.sync_queue);
     Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
+}
+
+fn start_indexing(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    let thread = std::thread::Builder::new().name("aryavarth-index".to_owned());
+    thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || {
+        aryavarth_indexer::keep_current(&server.data, &server.search, || {
+            // Commands report an error of the libraries.
+            let libraries = server.scripting.functions.libraries(&server.data).ok()?;
+            Some(libraries.indexes.values().cloned().collect())
+        });
+    })
 }
 
 /// Logs the start, unless a person started the server in a terminal: `main` greets that person.

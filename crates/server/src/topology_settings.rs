@@ -67,6 +67,13 @@ pub(crate) fn update(
     outcome
 }
 
+/// Sends the newest topology to all nodes that answer. The others get it with their heartbeats.
+pub(crate) fn broadcast(cluster: &Clustered) {
+    if let Some((node, member)) = cluster.node.get().and_then(|it| Some((it, it.member()?))) {
+        node.handle().block_on(member.broadcast_topology());
+    }
+}
+
 /// Waits until this node knows another value than `old`. Returns whether it does.
 fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
     let begun = clock::monotonic();

@@ -111,6 +111,14 @@ settings! {
             Milliseconds(5000), [0, i64::MAX] "milliseconds", Live;
         /// Maximum memory of the scripts of a thread
         "script-memory-limit" script_memory_limit: Bytes = Bytes(256 << 20), [8 << 20, 64 << 30] "", Live;
+        /// Maximum memory of all search indexes; an index that would exceed it fails; 0 for half of the
+        /// memory that the process can use
+        "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
+        /// Duration after which a search without `TIMEOUT` fails; 0 for no limit
+        "search-timeout" search_timeout: Milliseconds =
+            Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;
+        /// Syntax of a search without `DIALECT`
+        "search-default-dialect" search_default_dialect: u32 = 1, [1, 4] "", Live;
     }
     Store {
         /// Directory of the store
@@ -164,8 +172,9 @@ settings! {
         "backup-lag" backup_lag: Span = Span(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
         /// How far back a restore can go; older backups are removed
         "backup-keep" backup_keep: Span = Span(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
-        /// What replicas get: auto refuses a replica that may lose deadlines of hash fields; redis-7.4
-        /// sends them to all; redis-7 drops them; redis-6 also drops functions and some counters of streams
+        /// What replicas get: auto refuses a replica that may lose deadlines of hash fields or idempotent
+        /// producers; redis-7.4 sends the deadlines to all, redis-8.6 both; redis-7 drops both;
+        /// redis-6 also drops functions and some counters of streams
         "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Auto, Live;
         /// Whether each Redis that follows this server has the modules for its values, such as Bloom
         /// filters; if not, it is refused while there are such values

@@ -34,6 +34,8 @@ impl ClusterVersion {
     pub const STORED_OFFSETS: ClusterVersion = ClusterVersion(2);
     /// Values may have the tag of module types, whose first byte names the type.
     pub const MODULE_TYPES: ClusterVersion = ClusterVersion(2);
+    /// Streams may have idempotent producers.
+    pub const STREAM_PRODUCERS: ClusterVersion = ClusterVersion(2);
     /// Compaction may compress values, after which the release before refuses the store.
     pub const COMPRESSED_VALUES: ClusterVersion = ClusterVersion(2);
     /// The version of this release.

@@ -173,6 +173,7 @@ impl<R: BufRead> Commands<R> {
             let length = length.ok_or_else(corrupt)?;
             let too_long = CommandsError::TooLong { offset: self.transaction.unwrap_or(begin) };
             *room = room.checked_sub(length + ARGUMENT_OVERHEAD).ok_or(too_long)?;
+            let header = out.len();
             out.extend_from_slice(&line);
             let start = out.len();
             out.reserve(length.min(FIRST_CAPACITY) as usize);
@@ -186,6 +187,10 @@ impl<R: BufRead> Commands<R> {
             }
             if word == 0 {
                 name = out[start..out.len() - 2].to_vec();
+                // Redis 8 writes the commands for search indexes under their internal names.
+                if name.starts_with(b"_FT.") {
+                    out.splice(header..=start, format!("${}\r\n", length - 1).into_bytes());
+                }
             }
         }
         Ok(Some(name))

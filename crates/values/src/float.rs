@@ -37,12 +37,25 @@ pub enum FloatError {
 }
 
 /// A number that Redis accepts.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Float(X87DoubleExtended);
 
 impl Float {
     /// The value of a missing key.
     pub const ZERO: Float = Float(X87DoubleExtended::ZERO);
+
+    /// The largest finite number.
+    pub fn largest() -> Float {
+        Float(X87DoubleExtended::largest())
+    }
+
+    pub fn negated(self) -> Float {
+        Float(-self.0)
+    }
+
+    pub fn is_finite(self) -> bool {
+        self.0.is_finite()
+    }
 
     /// Parses a number.
     ///
@@ -96,6 +109,7 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     let mut text = text.to_ascii_lowercase();
     let magnitude = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(&text);
     match magnitude {
+        b"inf" | b"infinity" if text[0] == b'-' => return Some(-X87DoubleExtended::INFINITY),
         b"inf" | b"infinity" => return Some(X87DoubleExtended::INFINITY),
         // Unlike C, `rustc_apfloat` requires an exponent here.
         [b'0', b'x', digits @ ..] if !digits.contains(&b'p') => text.extend_from_slice(b"p0"),

@@ -14,7 +14,7 @@ use aryavarth::{UnixMillis, ValueTag};
 
 use crate::elements::{self, ElementRef, Part};
 use crate::module::Header;
-use crate::stream::ElementKey;
+use crate::stream::{ElementKey, SentBy};
 use crate::types::{ValueType, is_root};
 use crate::{hash, integer, list, set, sorted_set};
 
@@ -120,7 +120,9 @@ pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
                 STREAM_PART + name.len() as u64
             }
             Some(ElementKey::Pending(..)) => STREAM_PART,
-            Some(ElementKey::Delivery(..) | ElementKey::Removed(_)) | None => 0,
+            Some(ElementKey::Sent(SentBy::Name, sent)) => STREAM_PART + sent.name.len() as u64,
+            Some(ElementKey::Delivery(..) | ElementKey::Removed(_) | ElementKey::Sent(..))
+            | None => 0,
         }
     } else {
         0

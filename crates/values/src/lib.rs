@@ -38,6 +38,7 @@ pub mod glob;
 pub mod hash;
 pub mod hyperloglog;
 pub mod integer;
+pub mod json;
 pub mod lcs;
 pub mod list;
 pub mod listpack;

@@ -292,7 +292,7 @@ mod tests {
             last_id: id(2),
             max_deleted_id: id(0),
             entries_added: 2,
-            producer_ids: None,
+            producers: None,
             groups: vec![rdb::Group {
                 name: b"g".to_vec(),
                 last_id: id(2),

@@ -14,8 +14,6 @@ const UNCOMPRESSED: &[u8] = include_bytes!("rdb_files/uncompressed.rdb");
 /// With the times since the keys were used.
 const IDLE: &[u8] = include_bytes!("rdb_files/idle.rdb");
 
-const ONE_PRODUCER: Item = Item::Unsupported(Unsupported::Producers { streams: 1, ids: 1 });
-
 const LONGEST: usize = 1 << 20;
 /// 2100-01-01.
 const FAR: u64 = 4_102_444_800_000;
@@ -169,11 +167,7 @@ fn values_of_other_releases_end_where_they_should() {
         (26, [&stream[..], producers].concat()),
     ] {
         let file = file(b"REDIS0013", &[&[number, 1, b'k'][..], &value].concat());
-        let mut items = read(&file, LONGEST).unwrap();
-        if number == 26 {
-            assert_eq!(items.pop(), Some(ONE_PRODUCER));
-        }
-        let found = values_of(items);
+        let found = values_of(read(&file, LONGEST).unwrap());
         assert!(matches!(&found[..], [Value::Object(_)]), "{number}: {found:?}");
     }
     // Valkey 9 has fields that expire, too. Their deadline is behind the value, and -1 is none.
@@ -320,8 +314,7 @@ proptest! {
 
 #[test]
 fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
-    let mut items = read(include_bytes!("rdb_files/redis-8.8.rdb"), LONGEST).unwrap();
-    assert_eq!(items.pop(), Some(ONE_PRODUCER));
+    let items = read(include_bytes!("rdb_files/redis-8.8.rdb"), LONGEST).unwrap();
     let found = entries_of(items);
     assert_eq!(found.len(), 2);
     let Value::Object(Object::Stream(stream)) = &found[&(0, "s".to_owned())].value else {
@@ -329,7 +322,7 @@ fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
     };
     let [used, unused] = &stream.groups[..] else { panic!("not two groups") };
     let pending = used.pending.iter().map(|entry| {
-        (entry.id.millis, &used.consumers[entry.consumer].name[..], entry.delivered_at == 0)
+        (entry.id.millis, &used.consumers[entry.consumer].name[..], entry.delivered_at < 2)
     });
     let expected = [(1, &b""[..], true), (2, b"ann", false), (3, b"", true)];
     assert_eq!(pending.collect::<Vec<_>>(), expected);

@@ -24,7 +24,7 @@ pub const CEILINGS: &[Ceiling] = &[
     Ceiling { name: "Server", crates: &["server"], fields: 26, files: 80 },
     Ceiling {
         name: "Data",
-        crates: &["data", "commands", "connections", "server"],
+        crates: &["data", "commands", "connections", "indexer", "server"],
         fields: 14,
         files: 53,
     },
@@ -45,13 +45,15 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine"),
     ("cli", "backup client engine exit resp settings topology values"),
     ("client", "resp topology"),
-    ("commands", "acl data engine resp settings topology values"),
+    ("commands", "acl data engine json resp settings topology values"),
     (
         "connections",
         "acl cluster data engine mio os replication resp settings topology values write-path",
     ),
     ("data", "acl engine cluster replication resp settings topology values write-path"),
     ("exit", "engine"),
+    ("indexer", "cluster data engine resp search topology values write-path"),
+    ("search", "json resp values vectors"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
     ("object-storage", "backup object_store"),
@@ -62,7 +64,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "server",
         "acl backup client commands connections data engine exit mio cluster object-storage os \
-         replication resp lua settings topology values write-path",
+         replication resp lua settings topology values write-path indexer json search",
     ),
     ("settings", "engine resp topology"),
     ("sim", "cluster engine replication server settings testkit topology values"),
@@ -168,8 +170,9 @@ pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
     ("mend|mended|is_mended", "repair"),
 ];
 
-/// Fields that have the name of a setting or an option. They may contain a banned part.
-pub const EXTERNAL_NAMES: &[&str] = &["on_damage", "skip_damaged"];
+/// Names that a setting, an option or a library's trait decides. They may contain a banned part.
+pub const EXTERNAL_NAMES: &[&str] =
+    &["on_damage", "skip_damaged", "SearchPostProcessor", "search_post_processor"];
 
 /// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
 pub const REASONS_TO_IGNORE: &[&str] = &[

@@ -5,7 +5,6 @@ use super::CommandList;
 
 /// Missing features, and the commands that need them.
 const KINDS: &[(&str, &str)] = &[
-    ("ids of producers, by which streams recognize repeated entries", "xcfgset xidmprecord"),
     (
         "arrays",
         "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
@@ -16,18 +15,24 @@ const KINDS: &[(&str, &str)] = &[
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
          vsim",
     ),
+    ("suggestions", "ft.sugadd ft.sugdel ft.sugget ft.suglen"),
+    ("synonyms", "ft.synadd ft.syndump ft.synupdate"),
+    ("spell checks", "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck"),
+    ("plans of searches", "ft.explain ft.explaincli ft.profile"),
+    ("fused rankings: use FT.AGGREGATE with KNN and ADDSCORES", "ft.hybrid"),
+    ("documents within an index: use HSET and HGETALL", "ft.add ft.get"),
     ("moving of slots by clients: shards move by themselves", "migrate restore-asking trimslots"),
     ("replication", "failover"),
 ];
 
 /// Further commands and subcommands. Clients get the usual error for them.
 const OTHERS: &str = "\
-    client|capa client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
+    client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
     cluster|cancelslotmigrations cluster|delslots cluster|delslotsrange cluster|failover \
     cluster|flushslot cluster|flushslots cluster|forget cluster|getslotmigrations \
     cluster|migrateslots cluster|migration cluster|replicate cluster|reset cluster|saveconfig \
     cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots clusterscan \
-    commandlog delifeq hotkeys increx script|debug script|show xnack";
+    commandlog hotkeys script|debug script|show";
 
 /// How the commands of the modules begin that Redis 8 and Valkey are shipped with.
 const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. topk. ts.";

@@ -19,7 +19,7 @@ pub struct Migrate {
     /// Erase the keys that the new server has
     #[arg(long)]
     pub replace: bool,
-    /// Go on without what cannot be taken over: keys of other types, data of modules such as search indexes, and users
+    /// Go on without what cannot be taken over: keys of other types, data of modules, indexes with unsupported options, and users
     #[arg(long)]
     pub allow_loss: bool,
     /// Go on although the data exceeds the maxmemory of the new server, which then evicts keys or refuses writes

@@ -30,10 +30,9 @@ use crate::formats::Operation;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, Times, at_each, bytes,
-    databases, size, visit_records,
+    Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, ServerKind, Times, at_each,
+    bytes, databases, search_indexes, size, visit_records,
 };
-use crate::spelling::named;
 use crate::store::{Flow, Record};
 
 /// How long to copy changed keys, after all keys were copied once.
@@ -222,6 +221,7 @@ impl Copy<'_, '_> {
         for database in self.source.selections() {
             self.copy_database(link, database)?;
         }
+        self.note_indexes(link)?;
         let (begun, mut functions) = (now(), None);
         loop {
             self.copy_functions(link, &mut functions)?;
@@ -291,15 +291,6 @@ impl Copy<'_, '_> {
                 let set = Operation::Set { key, value, tag, expires_at };
                 self.skipped.store(set, self.filler)?;
             }
-            Item::WithoutProducers(record) => {
-                let key = named(&record.key);
-                let lost = format!("the idempotent producers of {key}");
-                // A stream that changes is read several times.
-                if !self.skipped.other_data.contains(&lost) {
-                    self.skipped.other_data.push(lost);
-                }
-                self.store(Item::Record(record))?;
-            }
             Item::Unreadable { kind, .. } => *self.skipped.types.entry(kind).or_default() += 1,
             Item::Vanished(_) => self.skipped.vanished += 1,
         }
@@ -353,15 +344,11 @@ impl Copy<'_, '_> {
     /// Gives a key of the target its new state.
     fn store_change(&mut self, item: Item) -> Result<()> {
         let key = match &item {
-            Item::Record(record) | Item::WithoutProducers(record)
-                if record.value.len() <= MAX_VALUE_LENGTH =>
-            {
+            Item::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
                 self.rewritten += 1;
                 return self.store(item);
             }
-            Item::Record(Record { key, .. })
-            | Item::WithoutProducers(Record { key, .. })
-            | Item::Unreadable { key, .. } => {
+            Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => {
                 let key = key.clone();
                 self.store(item)?;
                 key
@@ -375,6 +362,20 @@ impl Copy<'_, '_> {
         }
         self.rewritten += 1;
         self.skipped.store(remove, self.filler)
+    }
+
+    /// Names the search indexes of a Redis as lost. Those of an Aryavarth are among its libraries.
+    fn note_indexes(&mut self, link: &mut Link) -> Result<()> {
+        let count = search_indexes(link)?.len() as u64;
+        if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
+            return Ok(());
+        }
+        let text = format!("{} (`migrate` takes indexes over)", counted(count, "search index"));
+        // Each master of a cluster has the same ones.
+        if !self.skipped.other_data.contains(&text) {
+            self.skipped.other_data.push(text);
+        }
+        Ok(())
     }
 
     /// Copies the libraries of functions, unless they are as in `copied`.

@@ -6,6 +6,7 @@ mod rdb;
 pub(super) mod source;
 
 use aryavarth::{Error, ValueTag};
+use aryavarth_topology::reserved::INDEX_LIBRARY;
 use aryavarth_values::rdb::decode_functions;
 use serde_json::json;
 
@@ -74,7 +75,11 @@ fn write_lines(
         })?;
         match format {
             Format::Jsonl => codes.iter().for_each(|code| write_library(code, &mut line)),
-            Format::Tsv | Format::Lines => lost.libraries = codes.len() as u64,
+            Format::Tsv | Format::Lines => {
+                let indexes = codes.iter().filter(|it| it.starts_with(INDEX_LIBRARY.as_bytes()));
+                lost.indexes = indexes.count() as u64;
+                lost.libraries = codes.len() as u64 - lost.indexes;
+            }
         }
         target.write(&line)?;
     }
@@ -101,7 +106,6 @@ fn write_lines(
         Ok(Flow::Continue)
     })?;
     (lost.keyspaces, lost.unknown_types) = (unread.keyspaces, unread.unknown_types);
-    lost.producers = unread.producers;
     Ok(written)
 }
 

@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn what_was_skipped_is_named() {
         assert_eq!(Skipped::default().text(), None);
-        let types = [("ReJSON-RL".to_owned(), 12), ("vectorset".to_owned(), 1)];
+        let types = [("TSDB-TYPE".to_owned(), 12), ("vectorset".to_owned(), 1)];
         let skipped = Skipped {
             types: types.into_iter().collect(),
             keys_too_long: 1,
@@ -184,7 +184,7 @@ mod tests {
             expired: 1,
             ..Skipped::default()
         };
-        let text = "12 values of type ReJSON-RL, 1 value of type vectorset, 1 key too long, \
+        let text = "12 values of type TSDB-TYPE, 1 value of type vectorset, 1 key too long, \
                     2 keys that vanished meanwhile, 1 expired key";
         assert_eq!(skipped.text().as_deref(), Some(text));
         assert_eq!(skipped.unfit(), 14);

@@ -48,7 +48,7 @@ pub enum Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
     Records(Format),
-    /// An RDB file, with this format if hash fields have deadlines.
+    /// An RDB file, with this format if the data needs it.
     Rdb(rdb::Format),
 }
 
@@ -58,7 +58,7 @@ impl ValueEnum for ExportFormat {
             ExportFormat::Records(Format::Jsonl),
             ExportFormat::Records(Format::Tsv),
             ExportFormat::Records(Format::Lines),
-            ExportFormat::Rdb(rdb::Format::Redis7_4),
+            ExportFormat::Rdb(rdb::Format::Redis8_6),
             ExportFormat::Rdb(rdb::Format::Valkey9),
             ExportFormat::Rdb(rdb::Format::Redis7),
         ]
@@ -69,9 +69,9 @@ impl ValueEnum for ExportFormat {
             ExportFormat::Records(format) => format.to_possible_value(),
             ExportFormat::Rdb(newest) => {
                 let (name, help) = match newest {
-                    rdb::Format::Redis7_4 => (
+                    rdb::Format::Redis8_6 => (
                         "rdb",
-                        "RDB file for Redis 7.0; for Redis 7.4 if hash fields have deadlines",
+                        "RDB file for Redis 7.0; for 7.4 with deadlines of fields, for 8.6 with producers",
                     ),
                     rdb::Format::Valkey9 => {
                         ("rdb-valkey", "The same, with such deadlines for Valkey 9")
@@ -91,7 +91,7 @@ impl ExportFormat {
             Place::File(path)
                 if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
             {
-                Ok(ExportFormat::Rdb(rdb::Format::Redis7_4))
+                Ok(ExportFormat::Rdb(rdb::Format::Redis8_6))
             }
             _ => Format::of(place).map(ExportFormat::Records),
         }

@@ -155,9 +155,7 @@ impl Payloads {
     fn seal(self, key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
         let object = (self != Payloads::Stored).then(|| types::unpack(tag, value)).flatten();
         match object {
-            Some(object) if self == Payloads::DumpedByValkey => {
-                rdb::encode_for(&object, rdb::Format::Valkey9)
-            }
+            Some(object) if self == Payloads::DumpedByValkey => rdb::encode_for_valkey(&object),
             Some(object) => rdb::encode(&object),
             None => sealed::seal_value(key, value, tag),
         }

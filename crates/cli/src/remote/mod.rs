@@ -39,4 +39,4 @@ pub use records::{Item, visit_records};
 pub use replies::{bytes, refusal, unexpected};
 pub use scan::{Pages, Seen, Selection, Times, now};
 pub use spread::ClusterIngest;
-pub use store::{RemoteStore, size};
+pub use store::{RemoteStore, search_indexes, size};

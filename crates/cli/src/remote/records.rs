@@ -29,9 +29,7 @@ const ASSUMED_BYTES: u64 = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     Record(Record),
-    /// A stream without the state of its idempotent producers, which cannot be stored.
-    WithoutProducers(Record),
-    /// A value of a type that only the server knows, such as `ReJSON-RL`, or one that cannot be
+    /// A value of a type that only the server knows, such as `TSDB-TYPE`, or one that cannot be
     /// dumped.
     Unreadable {
         key: Vec<u8>,
@@ -206,17 +204,12 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
     let Some(value) = value else { return Ok(Item::Vanished(key)) };
     Ok(match kind {
         Kind::String => Item::Record(Record::string(key, value, expires_at)),
-        Kind::Other(kind) => {
-            let object = restore(&value);
-            let item = match object.as_ref().and_then(rdb::Object::producer_ids) {
-                Some(_) => Item::WithoutProducers,
-                None => Item::Record,
-            };
-            match object.and_then(types::pack) {
-                Some((tag, value)) => item(Record { key, value, tag, version: None, expires_at }),
-                None => Item::Unreadable { key, kind },
+        Kind::Other(kind) => match restore(&value).and_then(types::pack) {
+            Some((tag, value)) => {
+                Item::Record(Record { key, value, tag, version: None, expires_at })
             }
-        }
+            None => Item::Unreadable { key, kind },
+        },
     })
 }
 

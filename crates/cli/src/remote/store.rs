@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_client::SearchIndex;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Slot;
 
@@ -23,18 +24,11 @@ pub struct RemoteStore {
     chosen: Option<u64>,
     /// Initialized at the first use.
     times: Option<Times>,
-    /// Number of streams that `list` has read without the state of their idempotent producers.
-    pub lost_producers: u64,
 }
 
 impl RemoteStore {
     pub fn new(link: Link) -> RemoteStore {
-        RemoteStore {
-            chosen: link.endpoint().address.database,
-            link,
-            times: None,
-            lost_producers: 0,
-        }
+        RemoteStore { chosen: link.endpoint().address.database, link, times: None }
     }
 
     /// The databases with keys, or the one that the user has chosen.
@@ -89,7 +83,7 @@ impl RemoteStore {
         let (times, mut found, mut unreadable) = (self.times()?, None, None);
         visit_records(&mut self.link, vec![key.to_vec()], Some(times), &mut |item| {
             match item {
-                Item::Record(record) | Item::WithoutProducers(record) => found = Some(record),
+                Item::Record(record) => found = Some(record),
                 Item::Unreadable { kind, .. } => unreadable = Some(kind),
                 Item::Vanished(_) => {}
             }
@@ -199,10 +193,6 @@ impl RemoteStore {
                 let flow = if query.detail.has_values() {
                     visit_records(link, keys, times, &mut |item| match item {
                         Item::Record(record) => each(record),
-                        Item::WithoutProducers(record) => {
-                            self.lost_producers += 1;
-                            each(record)
-                        }
                         Item::Unreadable { .. } => {
                             left_out += 1;
                             Ok(Flow::Continue)
@@ -260,4 +250,9 @@ fn list_keys(
         }
     }
     Ok(Flow::Continue)
+}
+
+/// The names of the search indexes of a server. None if it has no search, or does not show them.
+pub fn search_indexes(link: &mut Link) -> Result<Vec<Vec<u8>>> {
+    Ok(SearchIndex::names(&link.try_ask(&cmd("FT._LIST"), Effect::Reads)?))
 }

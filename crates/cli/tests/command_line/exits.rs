@@ -259,5 +259,5 @@ fn corruption_is_reported_and_the_rest_saved(padding: usize, checkpoint: Checkpo
     let rest: String = (0..100).filter(|n| *n != 50).map(line).collect();
     assert!(place.read("rest.tsv") == rest.as_bytes());
     let saved = place.run(&["--json", "export", "more.tsv", "--skip-damaged"]).code(3);
-    assert_eq!(saved.get_output().stdout, b"{\"damaged\":1,\"records\":99}\n");
+    assert_eq!(saved.get_output().stdout, b"{\"records\":99,\"damaged\":1}\n");
 }

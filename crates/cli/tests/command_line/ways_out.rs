@@ -143,6 +143,7 @@ fn fill(client: &mut Connection, size: Size) {
                 (count * 4000).min(2_000_000)
             ),
             format!("PEXPIREAT filter{count}0 {LATER}"),
+            format!("JSON.SET document{count} $ {{\"z\":1e20,\"a\":[\"{}\"]}}", text(database)),
             format!("HSET hash{count} {}", all(&|it| format!("{it} {}", text(it)))),
             format!("HPEXPIREAT hash{count} {LATER} FIELDS 1 1"),
             format!("HPEXPIREAT hash{count} {} FIELDS 1 {count}", LATER + 7),
@@ -176,6 +177,7 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
             let reads = match kind {
                 "string" => vec![format!("GET {key}")],
                 "filter" => vec![format!("DUMP {key}"), format!("BF.MEXISTS {key} a z")],
+                "document" => vec![format!("JSON.GET {key}")],
                 "list" => vec![format!("LRANGE {key} 0 -1")],
                 "set" => vec![format!("SORT {key} ALPHA")],
                 "zset" => vec![format!("ZRANGE {key} 0 -1 WITHSCORES")],
@@ -372,7 +374,7 @@ fn each_way_out_keeps_values_of_several_pieces() {
 #[test]
 fn a_format_that_cannot_keep_everything_counts_the_loss() {
     let place = Node::filled(&[Size::Small]).stop();
-    let of_text = "9 keys of other databases (--format jsonl keeps that), 8 keys of other types than \
+    let of_text = "10 keys of other databases (--format jsonl keeps that), 9 keys of other types than \
                    string (--format jsonl keeps that), 1 function library";
     for (format, losses) in [
         ("tsv", [of_text, "the expiry of 1 record"]),

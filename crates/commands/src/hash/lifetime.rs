@@ -53,6 +53,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[
             arg::key("key", 0),
+            arg::one_of("key-condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
+                .optional(),
             arg::one_of("condition", &[arg::token("fnx", "FNX"), arg::token("fxx", "FXX")])
                 .optional(),
             arg::one_of(
@@ -196,6 +198,8 @@ impl Condition {
 
 /// The arguments of `HSETEX` behind the key.
 struct SetOptions<'a> {
+    /// Whether the key must exist (`XX`), or must not (`NX`).
+    needs_key: Option<bool>,
     condition: Option<Condition>,
     lifetime: Lifetime,
     /// Names and values in turn.
@@ -205,7 +209,7 @@ struct SetOptions<'a> {
 impl<'a> SetOptions<'a> {
     fn parse(cx: &Context<'_, '_>, args: Args<'a>) -> Result<SetOptions<'a>, CommandError> {
         const WRONG_NUMBER: CommandError = CommandError::WrongArguments("hsetex");
-        let (mut condition, mut lifetime, mut number) = (None, None, 2);
+        let (mut needs_key, mut condition, mut lifetime, mut number) = (None, None, None, 2);
         while !args.is(number, "FIELDS") {
             let option = args.get(number).ok_or(WRONG_NUMBER)?;
             let (unit, is_kept) = (parse_unit(option), option.eq_ignore_ascii_case(b"KEEPTTL"));
@@ -214,6 +218,11 @@ impl<'a> SetOptions<'a> {
                     return Err(CommandError::text(
                         "ERR Only one of FXX or FNX arguments can be specified",
                     ));
+                }
+            } else if args.is(number, "NX") || args.is(number, "XX") {
+                let is_needed = args.is(number, "XX");
+                if needs_key.replace(is_needed) == Some(!is_needed) {
+                    return Err(CommandError::Syntax);
                 }
             } else if unit.is_none() && !is_kept {
                 let option = String::from_utf8_lossy(option);
@@ -238,16 +247,27 @@ impl<'a> SetOptions<'a> {
         if fields.len() != 2 * count {
             return Err(WRONG_NUMBER);
         }
-        Ok(SetOptions { condition, lifetime: lifetime.unwrap_or(Lifetime::Endless), fields })
+        Ok(SetOptions {
+            needs_key,
+            condition,
+            lifetime: lifetime.unwrap_or(Lifetime::Endless),
+            fields,
+        })
     }
 }
 
-/// `HSETEX key [FNX | FXX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL] FIELDS numfields field value
-/// [field value …]`
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL] FIELDS numfields
+/// field value [field value …]`
 fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let moved = move_options(args, 2);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
-    let SetOptions { condition, lifetime, fields } = SetOptions::parse(cx, args)?;
+    let SetOptions { needs_key, condition, lifetime, fields } = SetOptions::parse(cx, args)?;
+    if let Some(is_needed) = needs_key
+        && (cx.hash(&args[1]).len()? > 0) != is_needed
+    {
+        reply.integer(0);
+        return Ok(());
+    }
     let (mut hash, names) = (cx.hash(&args[1]), fields.iter().step_by(2));
     let is_met = |stored: &mut NamedFields| {
         condition.is_none_or(|condition| {

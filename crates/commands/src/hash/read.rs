@@ -10,7 +10,7 @@ use aryavarth_values::hash::{Field, Fields};
 use aryavarth_values::picks;
 
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, NoValues, show_page};
+use crate::element_scan::{ElementScan, Scanned, show_page};
 use crate::random_elements::Wanted;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -110,6 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::integer("cursor"),
             arg::pattern("pattern").token("MATCH").optional(),
             arg::integer("count").token("COUNT").optional(),
+            arg::token("novalues", "NOVALUES").optional(),
         ]),
 ];
 
@@ -241,7 +242,7 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, NoValues::Allowed)?;
+    let scan = ElementScan::parse(args, Scanned::Hash)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.hash(&args[1]).page(hashes, |fields, length| {
         let mut page = scan.page(length, reply)?;

@@ -6,7 +6,7 @@ use aryavarth_data::handles::Needed;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, NoValues, show_page};
+use crate::element_scan::{ElementScan, Scanned, show_page};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sadd", sadd)
@@ -144,7 +144,7 @@ fn smove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, NoValues::Refused)?;
+    let scan = ElementScan::parse(args, Scanned::Set)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.set(&args[1]).page(hashes, |members, length| {
         let mut page = scan.page(length, reply)?;

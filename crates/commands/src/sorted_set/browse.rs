@@ -11,7 +11,7 @@ use aryavarth_values::picks;
 
 use super::{Scores, show};
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, NoValues, show_page};
+use crate::element_scan::{ElementScan, Scanned, show_page};
 use crate::random_elements::Wanted;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -48,6 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::integer("cursor"),
             arg::pattern("pattern").token("MATCH").optional(),
             arg::integer("count").token("COUNT").optional(),
+            arg::token("noscores", "NOSCORES").optional(),
         ]),
 ];
 
@@ -93,9 +94,9 @@ fn repeat(
     })
 }
 
-/// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, NoValues::Refused)?;
+    let scan = ElementScan::parse(args, Scanned::SortedSet)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.sorted_set(&args[1]).page(hashes, |entries, length| {
         let mut page = scan.page(length, reply)?;

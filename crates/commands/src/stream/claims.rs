@@ -9,7 +9,7 @@ use aryavarth_values::integer;
 use aryavarth_values::stream::{Entry, StreamId};
 use aryavarth_values::time_to_live::Now;
 
-use super::{write_entry, write_id};
+use super::{release, write_entry, write_id};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -66,6 +66,12 @@ fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &Claim) {
 /// `XCLAIM key group consumer min-idle-time id … [IDLE milliseconds] [TIME milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if let Some(release) = release::of_claim(args) {
+        let ids = cx.stream(&args[1]).group(&args[2]).release(|| Ok(release))?;
+        reply.array(ids.len());
+        ids.into_iter().for_each(|id| write_id(reply, id));
+        return Ok(());
+    }
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
     let (now, mut claimed) = (cx.beginning(), CountedItems::new(reply));
     // Only a rewritten append-only file has these options in this order. It lists all pending ids.

@@ -5,16 +5,17 @@ use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::stream::{EntryRange, NewEntry};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::Switch;
 use aryavarth_values::list::End;
 use aryavarth_values::stream::{NewId, StreamId};
 
 use super::deletion::POLICY;
+use super::producers::PRODUCER;
 use super::trim_options::{Options, Trimmer};
 use super::{time_of_day, write_entries, write_id};
 use crate::definition::Command;
 
-const NO_PRODUCERS: &str = "ERR this server cannot keep the ids of idempotent producers (IDMP)";
+const ID_OF_PRODUCER: CommandError =
+    CommandError::text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd)
@@ -33,6 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::key("key", 0),
             arg::token("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
             POLICY.since("8.2.0"),
+            PRODUCER.optional().since("8.6.0"),
             arg::block("trim", TRIM).optional(),
             arg::one_of("id_or_auto", &[arg::token("auto_id", "*"), arg::string("id")]),
             arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
@@ -126,10 +128,17 @@ const TRIM: &[Argument] = &[
     arg::integer("count").token("LIMIT").optional().since("6.2.0"),
 ];
 
-/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id
-/// field value …`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMP producer message | IDMPAUTO producer]
+/// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …`
 fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args, Trimmer::Add)?;
+    // A Redis passes on the entry of a producer with its id.
+    if options.producer.is_some()
+        && options.id != NewId::Automatic
+        && !cx.caller.sender.is_trusted()
+    {
+        return Err(ID_OF_PRODUCER);
+    }
     let fields: Vec<&[u8]> = args.from(options.fields).iter().collect();
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::WrongArguments("xadd"));
@@ -138,19 +147,12 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let Options { id, trim, policy, missing, producer, .. } = options;
-    // Redis passes on a new entry with its id, and a duplicate with `*`, as a client sends it.
-    let keeps_entry = || {
-        matches!(id, NewId::Given(_))
-            && cx.caller.sender.is_trusted()
-            && cx.config().current().skip_unreadable == Switch::Yes
-    };
-    if producer.is_some() && !keeps_entry() {
-        return Err(CommandError::text(NO_PRODUCERS));
-    }
     let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy, missing };
-    match cx.stream(&args[1]).add(&entry)? {
-        // The entry is kept. The error makes the load count the lost id.
-        Some(_) if producer.is_some() => reply.error(NO_PRODUCERS),
+    let added = match producer.map(|it| it.message(cx, &fields)).transpose()? {
+        Some(message) => cx.stream(&args[1]).add_once(&entry, &message)?,
+        None => cx.stream(&args[1]).add(&entry)?,
+    };
+    match added {
         Some(id) => write_id(reply, id),
         None => reply.null(),
     }

@@ -8,7 +8,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::stream::{Extent, Group, Groups, Stream, StreamId};
 use aryavarth_values::time_to_live::Now;
 
-use super::{write_entries, write_entry, write_id};
+use super::{time_of_day, write_entries, write_entry, write_id};
 use crate::definition::Command;
 use crate::help;
 
@@ -66,8 +66,9 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let now = cx.beginning().time;
     let (_, mut groups) = open(cx, &args[2], &[Needed::Consumers(&args[3])])?;
     let group = groups.remove(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))?;
-    reply.array(group.consumers.len());
-    for (consumer, pending) in group.consumers.iter().zip(group.pending_counts()) {
+    reply.array(group.consumer_count());
+    let consumers = group.consumers.iter().zip(group.pending_counts());
+    for (consumer, pending) in consumers.filter(|(it, _)| !it.is_holder()) {
         reply.map(4);
         reply.field("name").bulk(&consumer.name);
         reply.field("pending").count(pending);
@@ -117,12 +118,14 @@ const DEFAULT_COUNT: usize = 10;
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (now, start) = (cx.beginning(), reply.buffer().len());
+    let time = time_of_day(cx);
+    let totals = Needed::MessageTotals(time);
     // An error of the key precedes one of the options.
     let needed: &[Needed<'_>] = match parse_full(args) {
-        Ok(None) => &[Needed::RadixTree, Needed::Groups, Needed::LastEntry],
+        Ok(None) => &[Needed::RadixTree, Needed::Groups, Needed::LastEntry, totals],
         Ok(Some(count)) => {
             let entries = EntryRange::starting_at(StreamId::MIN, count);
-            &[Needed::RadixTree, Needed::Range(entries), Needed::FirstPending(count)]
+            &[Needed::RadixTree, Needed::Range(entries), Needed::FirstPending(count), totals]
         }
         Err(_) => &[],
     };
@@ -130,11 +133,11 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         reply.buffer().truncate(start);
         match parse_full(args)? {
             None => {
-                write_summary(reply, stream, 10);
+                write_summary(reply, stream, 10, time);
                 write_ends(reply, stream, decode_groups(stream)?.len());
             }
             Some(count) => {
-                write_summary(reply, stream, 9);
+                write_summary(reply, stream, 9, time);
                 write_all(reply, stream, &decode_groups(stream)?, (count, now));
             }
         }
@@ -156,9 +159,10 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     }
 }
 
-/// Begins a map with this number of fields, and writes those that both forms have.
-fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize) {
-    reply.map(fields);
+/// Begins a map with this number of fields, and writes those that both forms have. Those of idempotent
+/// producers are added only if the stream has used them, as older clients read the reply by position.
+fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize, time: u64) {
+    reply.map(fields + stream.producers.as_ref().map_or(0, |_| 6));
     reply.field("length").count(stream.count());
     reply.field("radix-tree-keys").count(stream.block_count());
     reply.field("radix-tree-nodes").count(stream.node_count());
@@ -169,6 +173,15 @@ fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize) {
         reply.field("recorded-first-entry-id"),
         stream.first().map_or(StreamId::MIN, |entry| entry.id),
     );
+    if let Some(producers) = &stream.producers {
+        let tracked = producers.tracked(time);
+        reply.field("idmp-duration").integer(producers.retention.seconds as i64);
+        reply.field("idmp-maxsize").integer(producers.retention.max_size as i64);
+        reply.field("pids-tracked").count(tracked.producers);
+        reply.field("iids-tracked").count(tracked.messages);
+        reply.field("iids-added").integer(producers.added as i64);
+        reply.field("iids-duplicates").integer(producers.duplicates as i64);
+    }
 }
 
 fn write_ends(reply: &mut Reply<'_>, stream: &Stream<'_>, groups: usize) {
@@ -196,16 +209,21 @@ fn write_all(
     reply.field("groups").array(groups.len());
     let extent = Extent::of(stream);
     for (name, group) in groups {
-        reply.map(7);
+        let released = group.released_count();
+        reply.map(7 + usize::from(released > 0));
         reply.field("name").bulk(name);
         write_progress(&extent, group, reply);
         reply.field("pel-count").count(group.pending_count());
+        if released > 0 {
+            reply.field("nacked-count").count(released);
+        }
         reply.field("pending").array(group.pending_count().min(count));
         for (id, pending) in group.pending.iter().take(count) {
             reply.array(4);
             write_id(reply, *id);
-            reply.bulk(&group.consumers[pending.consumer].name);
-            reply.integer(pending.delivered_at.saturating_sub(now.deviation));
+            let owner = group.owner(pending);
+            reply.bulk(owner.unwrap_or_default());
+            reply.integer(owner.map_or(0, |_| pending.delivered_at.saturating_sub(now.deviation)));
             reply.integer(pending.deliveries);
         }
         write_consumers(reply, group, (count, now));
@@ -213,11 +231,12 @@ fn write_all(
 }
 
 fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, Now)) {
-    reply.field("consumers").array(group.consumers.len());
+    reply.field("consumers").array(group.consumer_count());
     let counts = group.pending_counts();
     let mut loaded = vec![Vec::new(); group.consumers.len()];
     group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
-    for (place, (consumer, pending)) in group.consumers.iter().zip(loaded).enumerate() {
+    let consumers = group.consumers.iter().zip(loaded).enumerate();
+    for (place, (consumer, pending)) in consumers.filter(|(_, (it, _))| !it.is_holder()) {
         reply.map(5);
         reply.field("name").bulk(&consumer.name);
         reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));

@@ -7,6 +7,8 @@
 //!  groups    XGROUP XACK
 //!  pending   XPENDING
 //!  claims    XCLAIM XAUTOCLAIM
+//!  release   XNACK
+//!  producers XCFGSET XIDMPRECORD
 //!  info      XINFO
 //! ```
 //!
@@ -18,9 +20,11 @@ pub(crate) mod entries;
 pub(crate) mod groups;
 pub(crate) mod info;
 pub(crate) mod pending;
+pub(crate) mod producers;
 pub(crate) mod read;
 mod read_group;
 mod read_request;
+pub(crate) mod release;
 mod trim_options;
 
 use aryavarth_data::Context;

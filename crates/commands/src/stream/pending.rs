@@ -69,7 +69,8 @@ fn summarize(group: &Group, reply: &mut Reply<'_>) {
     write_id(reply, *first);
     write_id(reply, *last);
     let counts = group.pending_counts();
-    let owners = group.consumers.iter().zip(counts).filter(|(_, count)| *count > 0);
+    let owners =
+        group.consumers.iter().zip(counts).filter(|(it, count)| *count > 0 && !it.is_holder());
     let owners: Vec<_> = owners.collect();
     reply.array(owners.len());
     for (consumer, count) in owners {
@@ -89,8 +90,9 @@ fn list(group: &Group, range: &PendingRange<'_>, now: i64, reply: &mut Reply<'_>
     for (id, pending) in pending {
         reply.array(4);
         write_id(reply, *id);
-        reply.bulk(&group.consumers[pending.consumer].name);
-        reply.integer(now.saturating_sub(pending.delivered_at).max(0));
+        let owner = group.owner(pending);
+        reply.bulk(owner.unwrap_or_default());
+        reply.integer(owner.map_or(-1, |_| now.saturating_sub(pending.delivered_at).max(0)));
         reply.integer(pending.deliveries);
     }
 }

@@ -8,6 +8,7 @@ use aryavarth_values::stream::{
 };
 
 use super::deletion::parse_policy;
+use super::producers::Producer;
 
 const TWO_THRESHOLDS: CommandError = CommandError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -21,6 +22,8 @@ const LIMIT_OF_EXACT: CommandError =
     CommandError::text("ERR syntax error, LIMIT cannot be used without the special ~ option");
 const NO_THRESHOLD: CommandError =
     CommandError::text("ERR syntax error, XTRIM must be called with a trimming strategy");
+const TWO_PRODUCERS: CommandError =
+    CommandError::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
 
 /// The command that has the options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,20 +34,19 @@ pub(super) enum Trimmer {
 
 /// The arguments between the key and the fields.
 #[derive(Debug)]
-pub(super) struct Options {
+pub(super) struct Options<'a> {
     pub trim: Option<Trim>,
     pub policy: DeletionPolicy,
     pub missing: Missing,
-    /// The name of an idempotent producer, by its number among the arguments.
-    pub producer: Option<usize>,
+    pub producer: Option<Producer<'a>>,
     /// The id for `XADD`.
     pub id: NewId,
     /// The number of the first field.
     pub fields: usize,
 }
 
-impl Options {
-    pub fn parse(args: Args<'_>, trimmer: Trimmer) -> Result<Options, CommandError> {
+impl<'a> Options<'a> {
+    pub fn parse(args: Args<'a>, trimmer: Trimmer) -> Result<Options<'a>, CommandError> {
         let (mut threshold, mut limit) = (None, None);
         let mut is_exact = true;
         let (mut policy, mut missing) = (None, Missing::Create);
@@ -83,9 +85,11 @@ impl Options {
                 return Err(CommandError::Syntax);
             } else if args.is(at, "NOMKSTREAM") {
                 missing = Missing::Leave;
-            } else if following > 1 && (args.is(at, "IDMP") || args.is(at, "IDMPAUTO")) {
-                producer = Some(at + 1);
-                at += 1 + usize::from(args.is(at, "IDMP"));
+            } else if let Some(named) = Producer::parse(args.from(at)) {
+                if producer.replace(named).is_some() {
+                    return Err(TWO_PRODUCERS);
+                }
+                at += named.check()?;
             } else {
                 id = Some(NewId::parse(&args[at]).map_err(CommandError::because)?);
             }

@@ -1,4 +1,4 @@
-//! Comparing a value with another or with its digest: `DELEX DIGEST`.
+//! Comparing a value with another or with its digest: `DELEX DELIFEQ DIGEST`.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_acl::spec::flags::KeyFlags;
@@ -35,6 +35,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             )
             .optional(),
         ]),
+    Command::new("delifeq", delifeq)
+        .arity(3)
+        .write()
+        .fast()
+        .key(1, "RW access delete")
+        .docs(
+            "Deletes a key if it has this string; the name that Valkey has for DELEX IFEQ",
+            "9.0.0",
+            "O(N) for a string of N bytes",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("value")]),
     Command::new("digest", digest)
         .arity(2)
         .readonly()
@@ -75,6 +86,16 @@ fn delex_flags(args: &dyn Arguments) -> KeyFlags {
         true => const { KeyFlags::parse("RW access delete") },
         false => const { KeyFlags::parse("RM delete") },
     }
+}
+
+/// `DELIFEQ key value`
+fn delifeq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let is_equal = cx.string(&args[1]).read(|value, _| *value == args[2])? == Some(true);
+    if is_equal {
+        cx.remove(&args[1]);
+    }
+    reply.integer(i64::from(is_equal));
+    Ok(())
 }
 
 /// `DIGEST key`

@@ -1,5 +1,6 @@
 //! Strings, and counters in them.
 
+pub(super) mod bounded;
 pub(super) mod compare;
 pub(super) mod counters;
 pub(super) mod lcs;

@@ -22,7 +22,7 @@ enum Payload {
 }
 
 /// A packed value without what has expired by `now`. `None` if it is malformed or a root.
-fn payload(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
+fn payload(store: &KvStore, tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
     if tag == ValueTag::PLAIN {
         return Some(Payload::Dumped(rdb::encode_string(bytes)));
     }
@@ -33,6 +33,7 @@ fn payload(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
             return Some(Payload::Empty);
         }
     }
+    object.remove_expired_messages(time_of_day(store, now));
     Some(Payload::Dumped(rdb::encode(&object)))
 }
 
@@ -121,7 +122,7 @@ fn without_field_deadlines(
         let set = cmd("SET").arg(key).arg(value);
         return Some(deadline.into_iter().fold(set, |set, at| set.arg("PXAT").number(at)));
     }
-    Some(match payload(tag, value, now)? {
+    Some(match payload(store, tag, value, now)? {
         Payload::Empty => cmd("DEL").arg(key),
         Payload::Dumped(payload) => {
             let restore = cmd("RESTORE").arg(key).number(deadline.unwrap_or(0)).arg(payload);
@@ -132,10 +133,9 @@ fn without_field_deadlines(
 
 /// The command that replaces all libraries of functions by those of a dump, or by none.
 pub fn functions(dump: Option<&[u8]>) -> Command {
-    match dump {
-        Some(dump) => cmd("FUNCTION").arg("RESTORE").arg(dump).arg("FLUSH"),
-        None => cmd("FUNCTION").arg("FLUSH"),
-    }
+    // `FUNCTION FLUSH` would keep the definitions of search indexes.
+    let none = aryavarth_values::rdb::encode_functions([]);
+    cmd("FUNCTION").arg("RESTORE").arg(dump.unwrap_or(&none)).arg("FLUSH")
 }
 
 /// Calls `take` with the record of `key` after all writes of a queue. `None` if there is no such key at `now`.

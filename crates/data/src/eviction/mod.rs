@@ -235,7 +235,7 @@ impl Evictor {
             // Asked each time: clients write and delete during a search.
             let excess = self.excess(data).saturating_sub(proposed_bytes);
             let Some(policy) = self.policy.filter(|_| excess > 0) else { break };
-            let ranking = Ranking::new(data, policy);
+            let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
             let Ok(removed) = remove_some(data, &mut self.walk, &ranking, excess) else { break };
             let Removed { batches, keys, bytes, collections } = removed;
             // Victims may be outdated. A search before all are tried would count as a barren round.

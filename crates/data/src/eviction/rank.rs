@@ -9,11 +9,10 @@
 //!
 //! Ranks do not depend on when they are computed, so those of a long walk can be compared.
 
-use crate::Data;
-use aryavarth::{MARKS, Sequence, UnixMillis};
+use aryavarth::{KvStore, MARKS, Sequence, UnixMillis};
 use aryavarth_settings::EvictionPolicy;
 
-use super::uses::Moment;
+use super::uses::{Moment, Uses};
 
 /// The lower, the sooner a key is evicted.
 pub type Rank = [u64; 3];
@@ -25,8 +24,8 @@ pub struct Ranking {
 }
 
 impl Ranking {
-    pub fn new(data: &Data, policy: EvictionPolicy) -> Ranking {
-        Ranking { policy, moments: data.eviction.uses.moments(&data.store) }
+    pub fn new(uses: &Uses, store: &KvStore, policy: EvictionPolicy) -> Ranking {
+        Ranking { policy, moments: uses.moments(store) }
     }
 
     /// Whether the policy evicts only keys that expire.

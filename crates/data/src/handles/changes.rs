@@ -12,6 +12,8 @@
 //! write of a command passes [`note_record`] or [`note_elements`], beside its keyspace events. So a new command
 //! reaches replicas without a description, which only makes it shorter.
 //!
+//! Only idempotent producers of streams need commands of Redis 8.6.
+//!
 //! Whole values also stand for a small hash that is renamed, moved or copied, for a new stream without entries,
 //! and for a stream whose counters `XSETID` cannot express.
 //!

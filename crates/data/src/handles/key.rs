@@ -57,8 +57,9 @@ impl KeyAt<'_, '_, '_> {
         let (start, data) = (reply.buffer().len(), self.cx.data());
         let encode = |mut object: rdb::Object| {
             object.convert_field_deadlines(|at| data.store.clock().time_of_day(UnixMillis(at)).0);
+            object.remove_expired_messages(data.store.clock().time_of_day(data.store.now()).0);
             match data.config.current().rdb_format {
-                RdbFormat::Valkey9 => rdb::encode_for(&object, rdb::Format::Valkey9),
+                RdbFormat::Valkey9 => rdb::encode_for_valkey(&object),
                 _ => rdb::encode(&object),
             }
         };

@@ -1,14 +1,16 @@
 //! Restores the value of a key from a payload: of Redis' `DUMP`, or of the command line.
 
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_settings::{KeyEvents, Switch};
+use aryavarth_settings::KeyEvents;
 use aryavarth_topology::sealed;
 use aryavarth_values::rdb::{self, DumpError};
+use aryavarth_values::stream::Stream;
 use aryavarth_values::time_to_live::Now;
 use aryavarth_values::types::{self, ValueType};
 
 use super::context::Value;
 use super::key::IfTaken;
+use super::stream::check_producers_version;
 use super::value::check_cluster_version;
 use super::write::Event;
 use crate::Context;
@@ -39,6 +41,11 @@ pub(super) fn restore(
     let mut charge = cx.data().charge(cx.caller.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
     ValueType::of(tag, &bytes).map_or(Ok(()), |it| check_cluster_version(cx, it))?;
+    if tag == ValueType::Stream.tag()
+        && Stream::parse(&bytes).is_some_and(|it| it.producers.is_some())
+    {
+        check_producers_version(cx)?;
+    }
     // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());
@@ -83,15 +90,6 @@ fn decode(
         }
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.data().store.clock());
-        if let Some(ids) = object.producer_ids() {
-            let lost = rdb::Unsupported::Producers { streams: 1, ids };
-            if cx.data().config.current().skip_unreadable == Switch::No {
-                return Err(CommandError::because(format!(
-                    "this server cannot keep {lost}; to restore the stream without it, set skip-unreadable"
-                )));
-            }
-            tracing::warn!("skipped by RESTORE: {lost}");
-        }
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
         return Ok(types::pack(object));
     }

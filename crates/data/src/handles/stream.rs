@@ -20,7 +20,9 @@ mod group_parts;
 mod needed;
 mod open;
 mod pending_range;
+mod producers;
 mod read;
+mod release;
 mod removal;
 
 use aryavarth_settings::KeyEvents;
@@ -37,7 +39,9 @@ pub(super) use self::open::Loaded;
 use self::open::OpenStream;
 pub use self::pending_range::PendingRange;
 use self::pending_range::is_idle;
+pub(super) use self::producers::check_version as check_producers_version;
 pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
+pub use self::release::{Deliveries, Release};
 pub use self::removal::Removal;
 use super::collections::{Found, MALFORMED};
 use crate::Context;
@@ -101,8 +105,18 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
             None if entry.missing == Missing::Leave => return Ok(None),
             found => found.unwrap_or_default(),
         };
-        found.load_last(cx)?;
-        let id = found.value.next_id(entry.id, entry.now).map_err(CommandError::because)?;
+        let id = next_id(cx, &mut found, entry)?;
+        self.append(found, id, entry).map(Some)
+    }
+
+    /// Adds an entry with the [`next_id`], trims the stream, and saves it.
+    fn append(
+        &mut self,
+        mut found: OpenStream,
+        id: StreamId,
+        entry: &NewEntry<'_>,
+    ) -> Result<StreamId, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
         found.value.append(id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
         if !(planted::stream_entry_is_lost() && found.is_large()) {
@@ -112,7 +126,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         if trimmed > 0 {
             cx.note_event(key, (KeyEvents::STREAM, "xtrim"));
         }
-        Ok(Some(id))
+        Ok(id)
     }
 
     /// Removes entries, and returns how many. As in Redis, `ids` are parsed only if the stream
@@ -204,6 +218,16 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
         OpenStream::of_found(self.cx, found)
     }
+}
+
+/// The id for a new entry. Loads the block that may take it.
+fn next_id(
+    cx: &mut Context<'_, '_>,
+    found: &mut OpenStream,
+    entry: &NewEntry<'_>,
+) -> Result<StreamId, CommandError> {
+    found.load_last(cx)?;
+    found.value.next_id(entry.id, entry.now).map_err(CommandError::because)
 }
 
 /// The groups of a stream that a command [views](StreamAt::view).

@@ -11,7 +11,7 @@ use aryavarth_values::types::{ValueType, is_root};
 use super::collections::Found;
 use super::context::{LARGE, Value};
 use super::open_string::{LongString, OpenString};
-use super::write::{EXPIRE, Event};
+use super::write::{EXPIRE, Event, PERSIST};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -214,8 +214,20 @@ impl StringAt<'_, '_, '_> {
     /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`, or only `del` if the
     /// deadline has passed.
     pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
-        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at: Some(deadline) };
-        self.cx.write(self.key, effect, &[SET, EXPIRE])
+        self.set_with_deadline(value, Some(deadline), SET.1)
+    }
+
+    /// As [`set_until`](StringAt::set_until), with another first event. Without a deadline, the second one is
+    /// `persist`.
+    pub fn set_with_deadline(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+        event: &'static str,
+    ) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        let second = if expires_at.is_some() { EXPIRE } else { PERSIST };
+        self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
     }
 
     /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,

@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 use aryavarth::UnixMillis;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
-use aryavarth_topology::Slot;
+use aryavarth_topology::{ClusterVersion, Slot};
 use aryavarth_values::elements::{CollectionId, Part, position_suffix};
 use aryavarth_values::module::{
     Body, CHUNK, CHUNKS, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody,
@@ -80,9 +80,15 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             value.body = OpenBody::of(body);
             header
         };
-        let state = T::decode(header.state).filter(|it| it.body_length() == header.body_length);
+        let state = T::decode_stored(header.state);
+        let state = state.filter(|it| it.body_length() == header.body_length);
         let value = ValueAt { expires_at, stored_length: header.body_length, ..value };
         Ok((Some(state.ok_or(MALFORMED)?), value))
+    }
+
+    /// For counting work and memory. The key must not be written through it.
+    pub fn context(&mut self) -> &mut Context<'c, 's> {
+        self.cx
     }
 
     /// A copy of `length` bytes of the body, which counts as memory of clients.
@@ -122,6 +128,11 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             describe().into_iter().for_each(|command| it.add(command));
         });
         self.store(state, event, change)
+    }
+
+    /// Removes the key, and publishes `event` if it existed.
+    pub fn remove(self, event: &'static str) {
+        self.cx.remove_noting(self.key, &[(KeyEvents::MODULE, event)]);
     }
 
     fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
@@ -239,13 +250,21 @@ fn has_room(
 
 /// Fails while a node of the cluster may run a release that lacks the type.
 pub(super) fn check_cluster_version(cx: &Context<'_, '_>, value_type: ValueType) -> CommandResult {
+    require_version(cx, format_args!("the type {}", value_type.name()), value_type.info().since)
+}
+
+/// Fails in a cluster whose version is below `since`. The error names `what` needs it.
+pub(super) fn require_version(
+    cx: &Context<'_, '_>,
+    what: std::fmt::Arguments<'_>,
+    since: ClusterVersion,
+) -> CommandResult {
     let Some(cluster) = &cx.data().cluster else { return Ok(()) };
-    let (name, since) = (value_type.name(), value_type.info().since);
     let version = cluster.views.newest().topology.as_ref().map(|topology| topology.version());
     if version.unwrap_or_default() >= since {
         return Ok(());
     }
     Err(CommandError::because(format!(
-        "the type {name} needs cluster version {since}: upgrade all nodes, and run CLUSTER FINALIZE"
+        "{what} needs cluster version {since}: upgrade all nodes, and run CLUSTER FINALIZE"
     )))
 }

@@ -27,7 +27,7 @@ pub(super) type Event = (KeyEvents, &'static str);
 
 pub(super) const DEL: Event = (KeyEvents::GENERIC, "del");
 pub(super) const EXPIRE: Event = (KeyEvents::GENERIC, "expire");
-const PERSIST: Event = (KeyEvents::GENERIC, "persist");
+pub(super) const PERSIST: Event = (KeyEvents::GENERIC, "persist");
 const NEW: Event = (KeyEvents::NEW, "new");
 
 impl Context<'_, '_> {
@@ -60,7 +60,7 @@ impl Context<'_, '_> {
     /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
     /// The batch cannot make room meanwhile: before long values, call
     /// [`check_all`](super::batch_limits::BatchLimits::check_all).
-    pub(crate) fn write_together<R>(
+    pub fn write_together<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {

@@ -172,7 +172,7 @@ impl Shard for LedShard<'_> {
     }
 
     fn functions(&self) -> Result<Vec<u8>> {
-        let libraries = self.server.functions.libraries(&self.server.data);
+        let libraries = self.server.scripting.functions.libraries(&self.server.data);
         let dump = libraries.map_err(|error| self.failed(error))?.dump();
         Ok(records::functions(Some(&dump)).packed())
     }

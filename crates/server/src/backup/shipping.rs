@@ -40,7 +40,7 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
         }
         forget_lost_shards(&server.backups, server.cluster.as_deref());
         // Functions get the time of the part that they are written with, so that one is due at once.
-        let libraries = server.functions.libraries(&server.data).ok();
+        let libraries = server.scripting.functions.libraries(&server.data).ok();
         if libraries.as_ref().map(Arc::as_ptr) != known_libraries.as_ref().map(Arc::as_ptr) {
             logs.entry(ShardId(1)).or_default().due = Duration::ZERO;
         }

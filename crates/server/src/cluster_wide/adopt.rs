@@ -41,7 +41,10 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
     let old = &adopted.shared;
     if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
         adopt_users(&server.acl, &server.config, old, &new);
-        peer_port::check_adopted_users(server);
+        let default = server.acl.default_login();
+        if let Err(why) = peer_port::check_adopted_user(&server.shared, default.last_seen()) {
+            server.shutdown_because(why);
+        }
         server.workers.all().iter().for_each(|worker| worker.send(Message::CheckLogins));
         if is_first {
             close_early_clients(&server.clients, &server.workers);

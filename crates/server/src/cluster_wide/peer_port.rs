@@ -7,7 +7,6 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{Config, Declined, LiveConfig, Switch};
 
 use super::SharedState;
-use crate::server::Server;
 
 const NO_SECRET: &str = "the cluster has no secret, so any process could read all data through \
                          the peer port: restart all nodes with the same `cluster-secret-file`";
@@ -51,10 +50,10 @@ pub(crate) fn check_user(shared: &SharedState, user: &User) -> CommandResult {
     }
 }
 
-/// Stops a node that was restarted without the secret, if the cluster's users restrict clients.
-pub(super) fn check_adopted_users(server: &Server) {
-    if check_user(&server.shared, server.acl.default_login().last_seen()).is_err() {
+/// Fails if a node was restarted without the secret, and the cluster's users restrict clients.
+pub(super) fn check_adopted_user(shared: &SharedState, default: &User) -> Result<(), NodeError> {
+    check_user(shared, default).map_err(|_| {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");
-        server.shutdown_because(NodeError::Setting { setting: "cluster-secret-file", detail });
-    }
+        NodeError::Setting { setting: "cluster-secret-file", detail }
+    })
 }

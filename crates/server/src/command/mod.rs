@@ -20,6 +20,7 @@ pub(crate) mod pubsub;
 pub mod registry;
 mod renamed;
 mod scripting;
+mod search;
 pub(crate) mod server;
 mod transactions;
 pub(crate) mod wait;

@@ -26,9 +26,18 @@ const REFILL_INTERVAL: usize = 20;
 /// Keys that `SORT` may open because a pattern leads to them.
 const BY_PATTERN: &str = "weight:";
 /// Commands that open no key here: scripts leave that to other commands, `SPUBLISH` has a channel, and
-/// the last one needs a cluster.
-const WITHOUT_KEYS: [&str; 8] =
-    ["eval", "evalsha", "eval_ro", "evalsha_ro", "fcall", "fcall_ro", "spublish", "cluster|repair"];
+/// the last two need a cluster and an index.
+const WITHOUT_KEYS: [&str; 9] = [
+    "eval",
+    "evalsha",
+    "eval_ro",
+    "evalsha_ro",
+    "fcall",
+    "fcall_ro",
+    "spublish",
+    "cluster|repair",
+    "ft.del",
+];
 /// The value of a reserved key. No reply may contain it.
 const HIDDEN: &str = "hidden-value";
 

@@ -29,7 +29,7 @@ use super::server::{
     acl, changes, config, databases, debug, dump_data, flush, followers, info, introspection,
     latency, lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
 };
-use super::{cluster, pubsub, renamed, transactions};
+use super::{cluster, pubsub, renamed, search, transactions};
 use crate::command::wait;
 use crate::run::{Entry, Handler, Resolver, ServerHandler};
 
@@ -42,6 +42,9 @@ const FAMILIES: &[Family<ServerHandler>] = &[
     family("connection", "connection", connection::COMMANDS),
     family("connection", "connection", client::COMMANDS),
     family("pubsub", "", pubsub::COMMANDS),
+    family("search", "search", search::definitions::COMMANDS),
+    family("search", "search", search::queries::COMMANDS),
+    family("search", "search", search::config::COMMANDS),
     family("server", "keyspace", size::COMMANDS),
     family("server", "keyspace dangerous", flush::COMMANDS),
     family("server", "keyspace dangerous", databases::COMMANDS),

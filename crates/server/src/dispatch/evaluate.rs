@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
-use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
@@ -423,6 +423,8 @@ impl Turn<'_> {
                 };
                 if spec.is_script() || has_script {
                     self.server.jobs.run_script(self.server, self.worker, session, job, unfinished);
+                } else if spec.categories.contains(Categories::SEARCH) {
+                    self.server.jobs.run_search(self.server, self.worker, session, job, unfinished);
                 } else {
                     self.server.jobs.run(self.worker, session, job, unfinished);
                 }

@@ -36,7 +36,9 @@ impl Turn<'_> {
         spec: &Spec,
         args: Args<'_>,
     ) -> CommandResult {
-        let is_step = || session.sender == Sender::Node && spec.full_name == "replacedata";
+        let is_step = || {
+            session.sender == Sender::Node && matches!(spec.full_name, "replacedata" | "ft._part")
+        };
         if matches!(session.sender, Sender::ForwardingNode | Sender::Node) && !is_step() {
             check_forwardable(spec)?;
         }

@@ -17,9 +17,9 @@ use aryavarth_cluster::{Clustered, clock};
 use aryavarth_connections::net::tunnel::Owner;
 use aryavarth_connections::session::handover::Handover;
 use aryavarth_connections::session::{Session, Tie};
+use aryavarth_data::ReadFrom;
 use aryavarth_data::error::CommandError;
-use aryavarth_data::{Data, ReadFrom};
-use aryavarth_replication::Timeout;
+use aryavarth_replication::{Timeout, Timing};
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
@@ -184,12 +184,12 @@ impl<'s> Router<'s> {
 
 /// The route of a command that has found no leader so far. In the end, its connection is closed, so
 /// that the client looks for another node.
-pub(super) fn without_leader(data: &Data, session: &mut Session) -> Route {
+pub(super) fn without_leader(timing: Timing, session: &mut Session) -> Route {
     let now = clock::monotonic();
     if session
         .waiting
         .since
-        .is_some_and(|since| now.saturating_sub(since) < data.timing().of(LEADER_TIMEOUT))
+        .is_some_and(|since| now.saturating_sub(since) < timing.of(LEADER_TIMEOUT))
     {
         return Route::Later(Wait::Until(now + POLL_INTERVAL));
     }

@@ -134,7 +134,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Route::Refused(CommandError::Retry(why))
                 if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
             {
-                replicated::without_leader(&self.server.data, self.session)
+                replicated::without_leader(self.server.data.timing(), self.session)
             }
             route => route,
         };

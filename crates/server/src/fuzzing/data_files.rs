@@ -59,6 +59,9 @@ fn uses_of(value_type: ValueType) -> &'static str {
              XREADGROUP GROUP g c STREAMS k 0, XREADGROUP GROUP g c STREAMS k >, XDEL k 1-1, \
              XAUTOCLAIM k g d 0 0, XREVRANGE k + -, XTRIM k MAXLEN 1, XINFO GROUPS k"
         }
+        ValueType::Module(_) if value_type.name() == "ReJSON-RL" => {
+            "JSON.RESP k, JSON.GET k $..*, JSON.MERGE k $ {}, JSON.CLEAR k $.*"
+        }
         ValueType::Module(_) => "MEMORY USAGE k, COPY k c REPLACE, DUMP c",
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use aryavarth_connections::net::Workers;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
-use aryavarth_values::rdb::{self, Entry, Item};
+use aryavarth_values::rdb::{self, Entry, Item, Unsupported};
 
 use super::own_connection::{OwnConnection, connect_to_self};
 
@@ -155,6 +155,9 @@ pub(crate) fn command_for(item: Item) -> Result<Command, String> {
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)),
         Item::Entry(entry) => restore(*entry),
+        Item::Unsupported(data @ Unsupported::SearchIndexes(_)) => Err(format!(
+            "a file cannot bring {data}; `aryavarth migrate` takes indexes from a running Redis"
+        )),
         Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
     }
 }

@@ -53,6 +53,8 @@ pub(crate) struct Written {
     pub keys: u64,
     /// Number of fields whose deadline the format cannot represent.
     pub lost_field_deadlines: u64,
+    /// Number of streams whose idempotent producers it cannot represent.
+    pub lost_producers: u64,
 }
 
 /// Counts of what not every Redis can keep.
@@ -61,6 +63,8 @@ pub(crate) struct Survey {
     /// Hash fields with a deadline.
     pub field_deadlines: u64,
     pub module_values: u64,
+    /// Streams with idempotent producers.
+    pub producers: u64,
 }
 
 impl Dump {
@@ -86,7 +90,10 @@ impl Dump {
                 sequence: server.data.store.last_version(),
                 reader: Reader::new(&server.data.store)?,
                 databases: server.data.databases.all().map(keyspace).collect(),
-                libraries: server.functions.for_snapshot(&server.data, &server.primary)?,
+                libraries: server
+                    .scripting
+                    .functions
+                    .for_snapshot(&server.data, &server.primary)?,
                 copy: None,
             };
             Ok((dump, observed))
@@ -149,6 +156,7 @@ impl Dump {
             proceed()?;
             let entry = entry?;
             survey.field_deadlines += self.reader.field_deadlines(&entry)?;
+            survey.producers += u64::from(self.reader.has_producers(&entry)?);
             survey.module_values += u64::from(is_module(entry.tag));
         }
         Ok(survey)
@@ -177,7 +185,8 @@ impl Dump {
             }
         }
         let lost_field_deadlines = writer.lost_field_deadlines();
+        let lost_producers = writer.lost_producers();
         writer.finish()?;
-        Ok(Written { keys, lost_field_deadlines })
+        Ok(Written { keys, lost_field_deadlines, lost_producers })
     }
 }

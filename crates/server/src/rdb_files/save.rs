@@ -22,6 +22,7 @@ use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
 
 use super::dump::Dump;
+use super::dump::Survey;
 use super::found::sync_directory;
 use super::own_files::{self, Header, Lineage};
 use crate::server::Server;
@@ -118,6 +119,10 @@ fn write_file(data: &Data, dump: &Dump, path: &Path, at_shutdown: AtShutdown) ->
         let fields = written.lost_field_deadlines;
         tracing::warn!(fields, "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`");
     }
+    if written.lost_producers > 0 {
+        let streams = written.lost_producers;
+        tracing::warn!(streams, "the RDB file lacks idempotent producers: see `rdb-format`");
+    }
     Ok(written.keys)
 }
 
@@ -131,9 +136,16 @@ pub(super) fn format(
         RdbFormat::Redis7 => Format::Redis7,
         RdbFormat::Redis7_4 => Format::Redis7_4,
         RdbFormat::Valkey9 => Format::Valkey9,
-        RdbFormat::Auto => match dump.survey(proceed)?.field_deadlines {
-            0 => Format::Redis7,
-            fields => {
+        RdbFormat::Auto => match dump.survey(proceed)? {
+            Survey { producers: streams @ 1.., .. } => {
+                tracing::info!(
+                    streams,
+                    "streams have idempotent producers, so the RDB file needs Redis 8.6 or later: see `rdb-format`"
+                );
+                Format::Redis8_6
+            }
+            Survey { field_deadlines: 0, .. } => Format::Redis7,
+            Survey { field_deadlines: fields, .. } => {
                 let (format, reader) = match own_files::lineage(config) {
                     Lineage::Redis => (Format::Redis7_4, "Redis 7.4"),
                     Lineage::Valkey => (Format::Valkey9, "Valkey 9"),

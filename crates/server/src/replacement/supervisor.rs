@@ -83,7 +83,7 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         }
         Phase::Moving => {
             step::run_everywhere(server, mark)?;
-            server.functions.change(&server.data, &server.primary, |libraries| {
+            server.scripting.functions.change(&server.data, &server.primary, |libraries| {
                 mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
                 *libraries = Libraries::restore(&server.config, &mark.libraries)?;
                 Ok(())

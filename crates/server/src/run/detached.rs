@@ -7,7 +7,6 @@
 //! ```
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
 use aryavarth_acl::Login;
@@ -21,7 +20,6 @@ use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::memory::Held;
 use aryavarth_data::{Data, ReadFrom, Sender};
-use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
@@ -31,10 +29,6 @@ use parking_lot::Mutex;
 
 use crate::run::{Handler, ServerContext, Turn};
 use crate::server::Server;
-
-/// Number of attempts to lock the records of a shard, and the delay between them.
-const LOCK_ATTEMPTS: u32 = 1000;
-const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The state of a connection that its commands need on another thread.
 pub(crate) struct Detached {
@@ -208,24 +202,6 @@ pub(super) fn publish_after_commit(
     }
     messages.into_iter().for_each(|message| server.publish(message));
     Ok(())
-}
-
-/// Stops this node from applying entries of a shard. For threads other than workers, as it waits.
-///
-/// # Errors
-/// If the records cannot be locked in time, as during a snapshot.
-pub(crate) fn lock_records(
-    cluster: Option<&Clustered>,
-    queue_id: QueueId,
-) -> Result<RecordsLock, CommandError> {
-    for _ in 0..LOCK_ATTEMPTS {
-        let shards = cluster.map(|cluster| &cluster.shards);
-        if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
-            return Ok(lock);
-        }
-        std::thread::sleep(LOCK_INTERVAL);
-    }
-    Err(LOST)
 }
 
 /// The log of a private queue. It gets the elements of new collections. Other effects are taken from the

@@ -20,12 +20,12 @@ use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY, LOST};
 use aryavarth_data::handles::context::Mode;
-use aryavarth_data::write_lock::WriteLock;
+use aryavarth_data::write_lock::{WriteLock, lock_records};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueIds};
 
-use super::detached::{Detached, Effects, lock_records};
+use super::detached::{Detached, Effects};
 use super::observers;
 use crate::jobs::Job;
 use crate::run::{After, ServerContext};

@@ -15,7 +15,7 @@ mod trial;
 use std::sync::atomic::Ordering;
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
@@ -103,6 +103,7 @@ pub(crate) fn run(
     if !transaction.has_errors
         && (keeps_missing
             || is_long(&transaction)
+            || uses_indexes(&transaction)
             || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
@@ -145,6 +146,11 @@ fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -
     replicated.is_some()
         && transaction.commands().any(|(spec, _)| CHANGES.contains(&spec.full_name))
         && !role_change::is_role_change(transaction)
+}
+
+/// Whether a transaction may wait for a search index, or for the commit of its definition.
+fn uses_indexes(transaction: &Transaction) -> bool {
+    transaction.commands().any(|(spec, _)| spec.categories.contains(Categories::SEARCH))
 }
 
 /// Runs all commands of a transaction.

@@ -9,6 +9,7 @@
 //! Both have the bytes of `FUNCTION DUMP`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_cluster::{Clustered, reserved};
@@ -25,6 +26,18 @@ use parking_lot::{Mutex, RwLock};
 use crate::psync::primary::state::Primary;
 use crate::scripting::functions::Libraries;
 use crate::topology_settings;
+
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const BUSY: CommandError = CommandError::text(
+    "ERR another client is changing functions or indexes: send the command again",
+);
+
+/// Whether the caller has locked keys, as a transaction does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Locks {
+    Free,
+    Held,
+}
 
 #[derive(Default)]
 pub struct FunctionStore {
@@ -66,8 +79,9 @@ impl FunctionStore {
             Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
         };
         let mut known = self.known.write();
+        // A change may have come first.
         if let Some(known) = &mut *known
-            && known.payload == payload
+            && (known.epoch == epoch || known.payload == payload)
         {
             known.epoch = epoch;
             return Ok(Arc::clone(&known.libraries));
@@ -92,22 +106,37 @@ impl FunctionStore {
         primary: &Primary,
         change: impl Fn(&mut Libraries) -> CommandResult,
     ) -> CommandResult {
-        let _changing = self.changing.lock();
+        self.change_with(data, primary, Locks::Free, change)
+    }
+
+    /// As [`change`](FunctionStore::change), also in a transaction on its own thread.
+    pub(crate) fn change_with(
+        &self,
+        data: &Data,
+        primary: &Primary,
+        locks: Locks,
+        change: impl Fn(&mut Libraries) -> CommandResult,
+    ) -> CommandResult {
+        let _changing = match locks {
+            Locks::Free => self.changing.lock(),
+            // Another change may wait for the keys that the transaction has locked.
+            Locks::Held => self.changing.try_lock_for(LOCK_TIMEOUT).ok_or(BUSY)?,
+        };
         let Some(cluster) = &data.cluster else {
             let libraries = self.changed(data, &change)?;
-            let payload = libraries.dump();
-            store_alone(data, &payload)?;
+            let payload = libraries.to_stored();
+            store_alone(data, &payload, locks)?;
             let (payload, libraries) = (Some(payload), Arc::new(libraries));
             *self.known.write() = Some(Known { epoch: 0, payload, libraries });
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
             let libraries = self.changed(data, &change)?;
-            let has_any = libraries.iter().len() > 0;
-            Ok(has_any.then(|| BASE64.encode(libraries.dump())))
+            Ok((!libraries.is_empty()).then(|| BASE64.encode(libraries.to_stored())))
         });
         self.describe(data, primary);
-        outcome
+        // The next command of the client may go to another node.
+        outcome.inspect(|()| topology_settings::broadcast(cluster))
     }
 
     /// What `change` makes of the current libraries.
@@ -189,10 +218,11 @@ fn setting(cluster: &Clustered) -> Option<String> {
 }
 
 /// Writes the libraries to the store of a single server.
-fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
+fn store_alone(data: &Data, payload: &[u8], locks: Locks) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
     let queue = data.write_queues.of(QueueId::FIRST);
-    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
+    let proposed =
+        queue.lock_when(|state| locks == Locks::Held || !state.locks().cover_all()).propose(batch);
     Ok(data.await_commit(proposed)?)
 }

@@ -1,4 +1,6 @@
 //! The libraries of functions. Each thread loads a library when it first needs it.
+//!
+//! The definition of a search index is stored as a library, too. Only dumps show it as one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,6 +8,7 @@ use std::time::Duration;
 
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_indexer::Definition;
 use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
@@ -15,6 +18,11 @@ use super::with_interpreter;
 
 /// Maximum size of all libraries, in bytes. In a cluster, the topology has a lower limit.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
+/// Each write is compared with the prefixes of all indexes.
+const MAX_INDEXES: usize = 512;
+const TOO_MANY_INDEXES: CommandError =
+    CommandError::text("ERR the limit of 512 indexes and aliases is exceeded");
+pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
 /// How long a library may run while it is loaded.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 
@@ -25,13 +33,18 @@ pub(crate) struct Loaded {
     pub functions: Vec<FunctionInfo>,
 }
 
-/// All libraries, by name.
+/// All libraries and all definitions of indexes, by name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Libraries(BTreeMap<String, Arc<Loaded>>);
+pub(crate) struct Libraries {
+    loaded: BTreeMap<String, Arc<Loaded>>,
+    /// The code of stored libraries that could not be loaded, perhaps only for lack of time.
+    unloaded: BTreeMap<String, Vec<u8>>,
+    pub indexes: BTreeMap<Vec<u8>, Arc<Definition>>,
+}
 
 impl Libraries {
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Loaded>> {
-        self.0.values()
+        self.loaded.values()
     }
 
     /// The library that has a function, and the number of the function in it. The case of letters
@@ -50,7 +63,7 @@ impl Libraries {
     }
 
     pub fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.loaded.contains_key(name)
     }
 
     /// Adds a library.
@@ -58,9 +71,16 @@ impl Libraries {
     /// # Errors
     /// If it cannot be loaded, or a name is taken.
     pub fn add(&mut self, config: &LiveConfig, code: &[u8], replaces: bool) -> CommandResult {
+        if Definition::is_library(code) {
+            let definition = Definition::of_library(code).map_err(CommandError::because)?;
+            return match self.indexes.get(&definition.name) {
+                Some(known) if !replaces && known.id != definition.id => Err(INDEX_EXISTS),
+                _ => self.add_index(definition),
+            };
+        }
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
-        let old = self.0.remove(&name);
+        let old = self.loaded.remove(&name);
         if old.is_some() && !replaces {
             return Err(CommandError::because(format!("Library '{name}' already exists")));
         }
@@ -70,21 +90,63 @@ impl Libraries {
         if let Some(info) = loaded.functions.iter().find(is_taken) {
             return Err(CommandError::because(format!("Function {} already exists", info.name)));
         }
-        self.0.insert(name, Arc::new(loaded));
+        self.unloaded.remove(&name);
+        self.loaded.insert(name, Arc::new(loaded));
         Ok(())
     }
 
     /// Removes a library. Returns whether there was one.
     pub fn remove(&mut self, name: &str) -> bool {
-        self.0.remove(name).is_some()
+        self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
+    }
+
+    /// Removes all libraries, but no index.
+    pub fn clear(&mut self) {
+        self.loaded.clear();
+        self.unloaded.clear();
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.loaded.is_empty() && self.unloaded.is_empty() && self.indexes.is_empty()
+    }
+
+    /// The index with this name or alias.
+    pub fn find_index(&self, name: &[u8]) -> Option<&Arc<Definition>> {
+        self.indexes
+            .get(name)
+            .or_else(|| self.indexes.values().find(|it| it.aliases.contains(name)))
+    }
+
+    /// Adds an index, or replaces the one with its name.
+    pub fn add_index(&mut self, definition: Definition) -> CommandResult {
+        self.indexes.insert(definition.name.clone(), Arc::new(definition));
+        self.check_indexes()
+    }
+
+    pub fn check_indexes(&self) -> CommandResult {
+        let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
+        if names > MAX_INDEXES { Err(TOO_MANY_INDEXES) } else { Ok(()) }
     }
 
     /// The bytes of `FUNCTION DUMP`.
     pub fn dump(&self) -> Vec<u8> {
-        rdb::encode_functions(self.iter().map(|loaded| loaded.library.code()))
+        self.dump_with(&BTreeMap::new())
     }
 
-    /// Reads stored libraries. Those that cannot be loaded are left out.
+    /// The bytes to store. A change keeps the libraries that could not be loaded.
+    pub fn to_stored(&self) -> Vec<u8> {
+        self.dump_with(&self.unloaded)
+    }
+
+    fn dump_with(&self, others: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
+        let indexes: Vec<Vec<u8>> = self.indexes.values().map(|it| it.to_library()).collect();
+        let libraries = self.iter().map(|loaded| loaded.library.code());
+        rdb::encode_functions(
+            libraries.chain(indexes.iter().chain(others.values()).map(Vec::as_slice)),
+        )
+    }
+
+    /// Reads stored libraries. Those that cannot be loaded stay stored, but have no functions.
     ///
     /// # Errors
     /// If the payload is corrupt.
@@ -94,6 +156,11 @@ impl Libraries {
         for code in codes {
             if let Err(error) = libraries.add(config, &code, true) {
                 tracing::error!(%error, "a library of functions cannot be loaded");
+                if let Ok(library) = Library::new(&code)
+                    && !Definition::is_library(&code)
+                {
+                    libraries.unloaded.insert(library.name().to_owned(), library.code().to_vec());
+                }
             }
         }
         Ok(libraries)

@@ -21,6 +21,7 @@ use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
 use self::cache::{Reason, ScriptCache};
+use self::function_store::FunctionStore;
 use self::running::RunningScripts;
 
 /// Stack size of threads that run scripts: JSON may be nested 1000 levels deep.
@@ -40,6 +41,8 @@ thread_local! {
 pub struct Scripting {
     scripts: RwLock<ScriptCache>,
     pub(crate) running: RunningScripts,
+    /// The libraries of functions, with the definitions of search indexes.
+    pub(crate) functions: FunctionStore,
     /// The numbers of `math.random`.
     pub(crate) random: Random,
 }

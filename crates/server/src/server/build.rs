@@ -15,6 +15,7 @@ use aryavarth_data::Data;
 use aryavarth_data::changes::ChangeStream;
 use aryavarth_data::databases::Databases;
 use aryavarth_data::memory::ClientMemory;
+use aryavarth_indexer::Indexer;
 use aryavarth_os::process;
 use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
 use aryavarth_topology::Mode;
@@ -35,7 +36,6 @@ use crate::psync::primary::feed::Feed;
 use crate::psync::primary::state::Primary;
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
-use crate::scripting::function_store::FunctionStore;
 
 /// Most workers when their number is left to the server.
 const MAX_WORKERS: usize = 8;
@@ -76,7 +76,7 @@ pub(crate) fn build(
     let changes = open_changes(&store, &databases, &config, observed, &loading)?;
     let replicated =
         cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
-    let run_id = random_id()?;
+    let (run_id, search) = (random_id()?, Indexer::new(&store));
     let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
     let (shared, stats) =
         (SharedState::new(&config), Stats::new(worker_count(&config), commands.count()));
@@ -116,7 +116,7 @@ pub(crate) fn build(
         relay: Arc::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
-        functions: FunctionStore::default(),
+        search,
         tls,
         logging: OnceLock::new(),
         loading,

@@ -47,6 +47,7 @@ mod rolled_back_disks;
 mod rolling_restarts;
 mod samples;
 mod scans;
+mod search;
 mod sentinel;
 mod thirty_nodes;
 mod transactions;

@@ -2,6 +2,7 @@
 
 import re
 
+from documents import documents_of_all_shards
 from keys import create, folder, preview
 from playwright.sync_api import expect
 from prompt import enter
@@ -18,7 +19,7 @@ def store(node, writes):
 
 
 def keys_of_all_shards(tab, nodes, writer):
-    """The tree, the deletion, the streams and the prompt, from a node that does not lead all keys."""
+    """The tree, the deletion, the streams, the prompt and a search, from a node that does not lead all keys."""
     writes = [("SET", f"old:{number}", "") for number in range(300)]
     writes += [("DEL", f"jobs:{number}") for number in range(10)]
     writes += [("XGROUP", "CREATE", f"jobs:{number}", "workers", 0, "MKSTREAM") for number in range(10)]
@@ -36,6 +37,7 @@ def keys_of_all_shards(tab, nodes, writer):
         enter(tab, f"XADD jobs:{number} 1-{number + 1} a b", f"1-{number + 1}")
     tab.open("Streams")
     expect(tab.rows("Streams").filter(has_text="workers100")).to_have_count(10)
+    documents_of_all_shards(tab, writer)
     tab.open("Backups")
     expect(tab.main.get_by_role("status")).to_have_text("backed up")
 

@@ -34,6 +34,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod atomic;
+mod compatibility;
 #[path = "../support/embedded.rs"]
 mod embedded;
 mod host;

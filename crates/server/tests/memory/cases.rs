@@ -7,8 +7,9 @@ use aryavarth_server::command::registry;
 /// Nearly the length of the longest key.
 pub const LONG: usize = 60_000;
 
-/// Commands that would end the server, stop its replies or writes, change users, or need a cluster.
-const UNMEASURED: [&str; 8] = [
+/// Commands that would end the server, stop its replies or writes, change users, or need a cluster
+/// or an index.
+const UNMEASURED: [&str; 9] = [
     "shutdown",
     "replicaof",
     "slaveof",
@@ -17,11 +18,14 @@ const UNMEASURED: [&str; 8] = [
     "client|pause",
     "acl|setuser",
     "cluster|repair",
+    "ft.del",
 ];
 
 /// Keys with the requests that fill the key `new`. A name with a digit is always short.
-const FIXTURES: [(&str, &str); 17] = [
+const FIXTURES: [(&str, &str); 19] = [
     ("b", "BF.INSERT new CAPACITY 20000000 ITEMS 1"),
+    ("j", "JSON.SET new $ [] ; JSON.ARRAPPEND new $ { object }"),
+    ("j1", "JSON.SET new $ object"),
     ("s", "SET new text"),
     ("l", "RPUSH new { value }"),
     ("r", "RPUSH new { 1 }"),
@@ -161,6 +165,8 @@ impl Shape {
             "i" => number.to_string(),
             "offset" => (number * 70_000).to_string(),
             "name" | "value" => sized(word, number.to_string(), ".", self.width),
+            "quoted" => format!("\"{}\"", self.word("value", number)),
+            "object" => format!("{{\"s\":{},\"l\":[1,true]}}", self.word("quoted", number)),
             "middle" => self.word("value", self.many / 2),
             "text" => sized("value", "1".to_owned(), ".", self.width * self.many / 2),
             "key" => sized(word, format!("k:{number}"), ".", self.width),

@@ -273,6 +273,8 @@ fn only_bounded_commands_of_the_key_browser_run() {
         "ZRANGE k -9999 5 WITHSCORES",
         "GETRANGE k 0 65536",
         "SCAN 0 MATCH * COUNT 1001",
+        "FT.SEARCH i * NOCONTENT LIMIT 0 1001 DIALECT 2",
+        "FT.DROPINDEX i",
     ] {
         assert_eq!(browser.run(command), Err(403), "{command}");
     }
@@ -292,6 +294,8 @@ fn only_bounded_commands_of_the_key_browser_run() {
 fn the_prompt_has_the_logins_and_permissions_of_the_key_browser() {
     let open = Service::start(&[]);
     assert_eq!(Browser::new(&open).type_line("get k"), Ok(Value::Null));
+    assert_eq!(Browser::new(&open).type_line("FT._LIST"), Ok(json!([])));
+    assert_eq!(Browser::new(&open).type_line("FT.DROPINDEX i"), Err(403));
     for line in ["SET k v", "GETDEL k", "SORT k STORE other", "XREADGROUP GROUP g c STREAMS s >"] {
         assert_eq!(Browser::new(&open).type_line(line), Err(403), "{line}");
     }
@@ -320,7 +324,7 @@ fn the_prompt_neither_administers_nor_waits() {
         DEBUG SLEEP 9, REPLICAOF a 1, EVAL return 1 k, EVAL_RO return 1 k, FCALL f 1 k, \
         FUNCTION FLUSH, CLUSTER REPAIR k, BLPOP k 0, XREAD block 0 STREAMS k $, WAIT 1 0, \
         SUBSCRIBE c, SSUBSCRIBE c, SPUBLISH c m, MONITOR, PSYNC ? -1, MULTI, WATCH k, AUTH x, \
-        HELLO 3, CLIENT REPLY OFF, CLIENT PAUSE 9999";
+        HELLO 3, CLIENT REPLY OFF, CLIENT PAUSE 9999, FT.DROP i, FT.DROPINDEX i DD, FT.CONFIG GET *";
     for line in refused.split(", ") {
         assert_eq!(browser.type_line(line), Err(403), "{line}");
     }

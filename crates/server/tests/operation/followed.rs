@@ -176,6 +176,35 @@ fn a_replica_that_may_lose_deadlines_of_fields_is_refused() {
 }
 
 #[test]
+fn idempotent_producers_reach_only_replicas_that_keep_them() {
+    let add = "XADD x IDMP p m * f v";
+    for (format, expected) in [
+        ("auto", ""),
+        ("redis-7", "SELECT 0, XADD x 9000000000000-1 f v, DEL x"),
+        (
+            "redis-8.6",
+            "SELECT 0, MULTI, XADD x 9000000000000-1 f v, XIDMPRECORD x p m 9000000000000-1",
+        ),
+    ] {
+        let service = Service::start(&[("replica-format", format)]);
+        let mut user = client(&service);
+        let () = run(&mut user, "XADD x 9000000000000-0 f v");
+        let mut replica = Replica::begin(&service);
+        let () = run(&mut user, add);
+        if format == "auto" {
+            let mut rest = Vec::new();
+            replica.input.read_to_end(&mut rest).unwrap();
+            assert!(!String::from_utf8_lossy(&rest).contains("XIDMPRECORD"));
+            let (_, answer) = Replica::connect(&service, "? -1");
+            assert!(answer.contains("idempotent producers (streams: 1)"), "{answer}");
+        } else {
+            let () = run(&mut user, "DEL x");
+            replica.expect(expected);
+        }
+    }
+}
+
+#[test]
 fn what_expires_or_is_evicted_is_deleted() {
     let service = Service::start(&[("replica-format", "redis-7")]);
     let mut user = client(&service);

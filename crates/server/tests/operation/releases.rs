@@ -101,26 +101,21 @@ fn a_skipped_command_does_not_discard_its_transaction() {
 }
 
 #[test]
-fn idempotent_producers_stop_the_start_or_cost_no_entry() {
+fn idempotent_producers_are_loaded() {
     let mut commands = Vec::new();
-    // The second command is a duplicate.
+    // The second command is a duplicate, although its message has expired by now.
     for line in ["XADD s IDMP p i 1-0 a 1", "XADD s IDMP p i * a 1", "XADD s IDMPAUTO q 2-0 a 2"] {
         let words: Vec<&str> = line.split(' ').collect();
         commands.extend(redis::cmd(words[0]).arg(&words[1..]).get_packed_command());
     }
-    for (name, file, reason) in [
-        ("dump.rdb", fs::read(fixture("producers.rdb")).unwrap(), "(streams: 2, ids: 2)"),
-        ("appendonly.aof", commands, "idempotent producers"),
-    ] {
+    let snapshot = fs::read(fixture("producers.rdb")).unwrap();
+    for (name, file) in [("dump.rdb", snapshot), ("appendonly.aof", commands)] {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(name), file).unwrap();
         let service = Service::start_in(directory.path()).unwrap();
-        eventually("the server stops", || service.server().data.shutdown.is_requested());
-        let error = service.end().unwrap_err().to_string();
-        assert!(error.contains(reason) && error.contains("SKIP_UNREADABLE"), "{error}");
-        let service =
-            Service::start_with_redis_options(directory.path(), &[&["skip-unreadable", "yes"]]);
         eventually("the data is loaded", || !service.server().loading.is_active());
         ask(&mut service.connect(), "XLEN s\r\n", ":2\r\n");
+        let added = "EVAL \"return redis.call('XINFO','STREAM','s')[24]\" 0\r\n";
+        ask(&mut service.connect(), added, ":2\r\n");
     }
 }

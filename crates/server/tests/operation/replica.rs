@@ -157,6 +157,58 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     assert_eq!(run(&mut user, "MGET a b c d").unwrap().matches("bulk").count(), 4);
 }
 
+/// Words and nested lists in brackets, as a request or a reply.
+fn packed<'w>(words: &mut impl Iterator<Item = &'w str>) -> String {
+    let next = || match words.next()? {
+        "]" => None,
+        "[" => Some(packed(words)),
+        word => Some(format!("${}\r\n{word}\r\n", word.len())),
+    };
+    let items: Vec<String> = std::iter::from_fn(next).collect();
+    format!("*{}\r\n{}", items.len(), items.concat())
+}
+
+#[test]
+fn search_indexes_of_a_redis_are_taken_over() {
+    const INFO: &str = "index_name books index_definition [ key_type HASH prefixes [ b ] ] \
+                        attributes [ [ identifier n attribute page type NUMERIC ] ]";
+    let (service, (listener, port)) = (Service::start(&[]), source());
+    let (mut user, pack) = (client(&service), |line: &str| packed(&mut line.split(' ')));
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    // One index, with the words `alias` and `page`.
+    let snapshot = b"REDIS0012\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01\x02\x01\
+                     \x05\x06alias\0\x05\x05page\0\0\xff\0\0\0\0\0\0\0\0";
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(snapshot);
+    let mut questions = Replica(BufReader::new(listener.accept().unwrap().0));
+    for (question, answer) in [
+        ("FT._LIST", pack("books")),
+        ("FT.INFO books", pack(INFO)),
+        ("FT.SYNDUMP books", "*0\r\n".to_owned()),
+        ("FT.EXPLAIN books smith", "$5\r\nsmith\r\n".to_owned()),
+        ("FT.INFO alias", pack(INFO)),
+        ("FT.INFO page", "-Unknown index name\r\n".to_owned()),
+    ] {
+        assert_eq!(questions.request(), question);
+        questions.send(answer);
+    }
+    let mut offset = 0;
+    let mut apply = |lines: &[&str]| {
+        let stream = lines.iter().map(|line| pack(line)).collect::<String>() + GETACK;
+        replica.send(&stream);
+        offset += stream.len();
+        replica.await_offset(offset);
+    };
+    apply(&["HSET b1 n 7", "HSET b2 n 1"]);
+    let found = run(&mut user, "FT.SEARCH alias @page:[5,9] NOCONTENT").unwrap();
+    assert!(found.contains("b1") && !found.contains("b2"), "{found}");
+    // The name is that of Redis 8.
+    apply(&["MULTI", "FLUSHALL", "_FT._CREATEIFNX later SCHEMA n NUMERIC", "EXEC"]);
+    let names = run(&mut user, "FT._LIST").unwrap();
+    assert!(names.contains("later") && !names.contains("books"), "{names}");
+}
+
 #[test]
 fn the_data_stays_if_the_source_dies_during_its_snapshot() {
     let directory = tempfile::tempdir().unwrap();

@@ -75,4 +75,4 @@ macro_rules! replayed {
     };
 }
 
-replayed!(aof backup lua rdb redis_conf replication sentinel tunnel);
+replayed!(aof backup json lua rdb redis_conf replication search sentinel tunnel);

@@ -29,6 +29,9 @@ const IGNORED: [&str; 4] = [
 /// How the options of the modules of Redis 8 begin.
 const OF_MODULES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
 
+/// The files of the modules whose commands this server has, without `lib` and the extension.
+const BUILT_IN_MODULES: [&str; 3] = ["redisbloom", "redisearch", "rejson"];
+
 /// Settings with several values on a line.
 pub(super) const SEVERAL: [&str; 5] = [
     "bind",
@@ -162,6 +165,10 @@ impl Loader<'_> {
                 let renamed = ((*old).to_owned(), (*new).to_owned());
                 self.config.redis.renamed_commands.push(renamed);
                 Ok(())
+            }
+            ("loadmodule", [file]) if is_built_in(file) => Ok(()),
+            ("loadmodule", [file, ..]) if is_built_in(file) => {
+                Err("this module is built in, and takes no arguments: remove them".into())
             }
             ("loadmodule", _) => Err("modules cannot be loaded: remove this line".into()),
             ("sentinel", _) => Err(NO_SENTINEL.into()),
@@ -326,4 +333,9 @@ fn addresses(text: &str) -> Result<String, Refused> {
     };
     let words = text.split_whitespace().map(resolve).collect::<Result<Vec<String>, Refused>>()?;
     Ok(words.join(" "))
+}
+
+fn is_built_in(module: &str) -> bool {
+    let name = Path::new(module).file_stem().unwrap_or_default().to_string_lossy();
+    BUILT_IN_MODULES.contains(&name.trim_start_matches("lib"))
 }

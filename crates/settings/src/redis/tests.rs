@@ -166,6 +166,14 @@ fn an_empty_word_names_no_file() {
 }
 
 #[test]
+fn built_in_modules_need_no_file() {
+    for file in ["/modules/rejson.so", "librejson.so", "redisearch.so", "./redisbloom.so"] {
+        assert_eq!(started(&["--loadmodule", file, "--port", "7"]).port, 7);
+    }
+    assert!(error(&["--loadmodule", "redisbloom.so", "ERROR_RATE", "0.1"]).contains("built in"));
+}
+
+#[test]
 fn what_this_server_lacks_ends_the_start() {
     for (words, text) in [
         (&["--loadmodule", "/a.so"][..], "--loadmodule: loadmodule: modules cannot be loaded"),

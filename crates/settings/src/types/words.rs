@@ -135,6 +135,7 @@ words! {
         Redis6 = "redis-6",
         Redis7 = "redis-7",
         Redis7_4 = "redis-7.4",
+        Redis8_6 = "redis-8.6",
     }
 }
 

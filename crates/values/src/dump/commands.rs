@@ -55,7 +55,7 @@ impl Key<'_> {
     }
 
     fn add_pieces(&self, large: &Large<'_>, add: &mut Add<'_>) -> io::Result<()> {
-        let Some(Stream { last_id, max_deleted_id, entries_added, groups, .. }) =
+        let Some(Stream { last_id, max_deleted_id, entries_added, groups, producers, .. }) =
             large.stream_state()?
         else {
             let mut offset = 0;
@@ -71,8 +71,8 @@ impl Key<'_> {
             }
             return Ok(());
         };
-        // The groups come first, as only `RESTORE` keeps all that they know.
-        add(self.restore(&Object::Stream(Stream { groups, ..Stream::default() }), None))?;
+        // Groups and producers come first, as only `RESTORE` keeps all that they know.
+        add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
         large.pieces().try_for_each(|piece| self.append(&piece?, 0, add))?;
         let counters = self.begin("XSETID").arg(text(last_id)).arg("ENTRIESADDED");
         add(counters.number(entries_added).arg("MAXDELETEDID").arg(text(max_deleted_id)))

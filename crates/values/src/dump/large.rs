@@ -10,7 +10,7 @@ use super::{PIECE, Reader, Value, malformed, too_long};
 use crate::chunks;
 use crate::elements::{CollectionId, Element, MainParts, Part};
 use crate::rdb::{self, Object};
-use crate::stream::{ElementKey, Stream, StreamId};
+use crate::stream::{ElementKey, Sent, Stream, StreamId};
 use crate::types::{self, Collection, Exchange, ValueType};
 
 /// A value with a record for each element.
@@ -81,10 +81,24 @@ impl<'r> Large<'r> {
         let (all, blocks) = (self.id.range(self.parts), self.blocks());
         let before = self.reader.elements(all.start..blocks.start);
         let elements = before.chain(self.reader.elements(blocks.end..all.end));
-        match self.object(elements.collect::<io::Result<_>>()?) {
+        match self.object(elements.collect::<io::Result<_>>()?).and_then(|it| self.reader.alive(it))
+        {
             Some(Object::Stream(state)) => Ok(Some(state)),
             _ => Err(malformed()),
         }
+    }
+
+    /// Whether a stream has idempotent producers. Reads at most two elements.
+    pub(super) fn has_producers(&self) -> io::Result<bool> {
+        let first = |(from, to): (Vec<u8>, Vec<u8>)| {
+            let range = self.id.key(Part::Stream, &from)..self.id.key(Part::Stream, &to);
+            self.reader.elements(range).next().transpose()
+        };
+        let state = first((ElementKey::State.suffix(), ElementKey::State.behind()))?;
+        let state = state.and_then(|state| Stream::of_state(&state.value));
+        let Some(producers) = state.and_then(|state| state.producers) else { return Ok(false) };
+        let oldest = producers.retention.oldest(self.reader.time_of_day(self.reader.now.0));
+        Ok(producers.is_used() || first(Sent::current(producers.epoch, oldest))?.is_some())
     }
 
     /// See [`Reader::pack`].

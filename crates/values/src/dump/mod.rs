@@ -30,6 +30,7 @@ pub use self::commands::library_commands;
 pub use self::large::Large;
 use crate::elements::{self, CollectionId, Element, MainParts, Part};
 use crate::rdb::Object;
+use crate::stream::Stream;
 use crate::types::{self, ValueType, is_module, is_root};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
@@ -162,6 +163,18 @@ impl Reader {
         })
     }
 
+    /// Whether this is the record of a stream with idempotent producers.
+    pub fn has_producers(&self, entry: &Entry) -> io::Result<bool> {
+        if entry.tag == ValueType::Stream.root_tag() {
+            return Large::of(self, entry.tag, &entry.value)?.has_producers();
+        }
+        let stream = (entry.tag == ValueType::Stream.tag()).then(|| Stream::parse(&entry.value));
+        Ok(stream.flatten().and_then(|stream| stream.producers).is_some_and(|mut producers| {
+            producers.remove_expired(self.time_of_day(self.now.0));
+            producers.is_used()
+        }))
+    }
+
     /// All records of a keyspace, as they are stored.
     pub fn entries(&self, keyspace: &Keyspace) -> impl Iterator<Item = io::Result<Entry>> + use<> {
         self.snapshot.iter(keyspace).map(|entry| entry.map_err(io::Error::other))
@@ -196,7 +209,7 @@ impl Reader {
         })
     }
 
-    /// Removes expired fields, and converts the deadlines of the others. `None` if none is left.
+    /// Removes expired fields and messages, and converts the deadlines of fields. `None` if none is left.
     fn alive(&self, mut object: Object) -> Option<Object> {
         if let Object::Hash(fields) = &mut object {
             fields.retain(|field| field.expires_at.is_none_or(|at| at > self.now.0));
@@ -204,6 +217,7 @@ impl Reader {
                 return None;
             }
         }
+        object.remove_expired_messages(self.time_of_day(self.now.0));
         object.convert_field_deadlines(|at| self.time_of_day(at));
         Some(object)
     }

@@ -68,7 +68,7 @@ fn large_values() -> Vec<Object> {
             last_id: EntryId::new(400, 0),
             max_deleted_id: EntryId::new(400, 0),
             entries_added: 301,
-            producer_ids: None,
+            producers: None,
             groups: vec![group],
         }),
     ]

@@ -32,6 +32,11 @@ pub trait DataType: Sized {
     /// `None` unless commands could have created this state. Clients can choose the bytes.
     fn decode(state: &[u8]) -> Option<Self>;
 
+    /// As [`decode`](DataType::decode), for a state from the store. A type may leave out slow checks.
+    fn decode_stored(state: &[u8]) -> Option<Self> {
+        Self::decode(state)
+    }
+
     fn encode(&self) -> Vec<u8>;
 
     /// At most [`MAX_BODY`] bytes. A body can grow, but never shrinks.

@@ -41,7 +41,10 @@ pub use object::{
     Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,
 };
 pub use string::TakeMemory;
-pub use write::{Format, encode, encode_exactly, encode_for, encode_string, stream_for_redis_6};
+pub use write::{
+    Format, encode, encode_exactly, encode_for, encode_for_valkey, encode_string,
+    stream_for_redis_6,
+};
 
 use read::Dialect;
 use string::Reader;
@@ -97,6 +100,11 @@ pub fn decode_any_version(payload: &[u8], longest: usize) -> Result<Object, Dump
 /// Whether a payload has a value of a module type.
 pub fn is_of_module(payload: &[u8]) -> bool {
     payload.first() == Some(&read::kind::MODULE)
+}
+
+/// Whether a payload of this server has a stream with idempotent producers.
+pub fn has_producers(payload: &[u8]) -> bool {
+    payload.first() == Some(&read::kind::STREAM_4)
 }
 
 fn value<'a>(

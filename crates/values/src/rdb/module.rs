@@ -61,6 +61,11 @@ impl<'a> ModuleReader<'_, 'a> {
         self.field(STRING)?.string()
     }
 
+    /// Called before the type allocates memory besides that of its strings.
+    pub fn charge(&mut self, bytes: usize) -> Option<()> {
+        self.reader.charge(bytes)
+    }
+
     /// Appends a string to the body, and returns its length.
     pub fn body(&mut self) -> Option<usize> {
         let bytes = self.string()?;

@@ -1,6 +1,7 @@
 //! Values of all types as plain data, independent of how this server packs them.
 
 use crate::module::ModuleValue;
+use crate::stream::Producers;
 pub use crate::stream::StreamEntries;
 use crate::types::ValueType;
 
@@ -30,9 +31,16 @@ impl Object {
         }
     }
 
-    /// See [`Stream::producer_ids`].
-    pub fn producer_ids(&self) -> Option<u64> {
-        if let Object::Stream(stream) = self { stream.producer_ids } else { None }
+    /// Whether it is a stream with idempotent producers, which releases before Redis 8.6 cannot keep.
+    pub fn has_producers(&self) -> bool {
+        matches!(self, Object::Stream(stream) if stream.has_producers())
+    }
+
+    /// Removes the messages of idempotent producers that have expired at this time of day.
+    pub fn remove_expired_messages(&mut self, now: u64) {
+        if let Object::Stream(Stream { producers: Some(producers), .. }) = self {
+            producers.remove_expired(now);
+        }
     }
 
     /// Converts the deadlines of the fields of a hash to another clock.
@@ -75,9 +83,14 @@ pub struct Stream {
     /// Number of entries that were ever added.
     pub entries_added: u64,
     pub groups: Vec<Group>,
-    /// Number of ids of idempotent producers, if the stream has used that feature of Redis 8.6. They cannot be
-    /// stored or written, so each reader of values of Redis must report them.
-    pub producer_ids: Option<u64>,
+    pub producers: Option<Box<Producers>>,
+}
+
+impl Stream {
+    /// See [`Object::has_producers`].
+    pub fn has_producers(&self) -> bool {
+        self.producers.as_ref().is_some_and(|producers| producers.is_used())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

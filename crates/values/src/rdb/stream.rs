@@ -11,10 +11,14 @@
 //!
 //!  group: name │ last id │ entries read (7.0) │ pending: id, time, deliveries │ consumers │ released ids (8.8)
 //!  consumer: name │ last seen │ last active (7.2) │ ids of its pending entries
+//!
+//!  behind the groups (8.6): duration │ maximum size │ producers │ added │ duplicates
+//!  producer: name │ messages: name, id
 //! ```
 
 use super::object::{Consumer, EntryId, Group, Pending, Stream, StreamEntries};
 use super::string::{Reader, write_length, write_string};
+use crate::stream::{Message, Producers, Retention, StreamId};
 
 /// The release that wrote the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +35,12 @@ pub(super) enum Layout {
     Fifth,
 }
 
-/// The defaults of `XCFGSET`: seconds for which an id of a producer is kept, and their number.
-const PRODUCER_DEFAULTS: (u64, u64) = (100, 100);
+/// A list of ids of pending entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum List {
+    Own,
+    Released,
+}
 
 pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
     let mut entries = StreamEntries::default();
@@ -58,25 +66,48 @@ pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
         stream.groups.push(group);
     }
     if layout >= Layout::Fourth {
-        let settings = (reader.length()?, reader.length()?);
-        let ids = count_producer_ids(reader)?;
-        stream.producer_ids = (ids > 0 || settings != PRODUCER_DEFAULTS).then_some(ids);
+        stream.producers = Some(read_producers(reader)?).filter(Producers::is_used).map(Box::new);
     }
     Some(stream)
 }
 
-/// Each producer has a name, and pairs of its own id and that of an entry.
-fn count_producer_ids(reader: &mut Reader<'_>) -> Option<u64> {
-    let mut ids = 0;
+fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {
+    let retention = Retention::new(reader.length()?, reader.length()?)?;
+    let mut producers = Producers { retention, ..Producers::default() };
     for _ in 0..reader.count()? {
-        reader.string()?;
+        let producer = reader.string()?.into_owned();
         for _ in 0..reader.count()? {
-            reader.string()?;
-            read_id(reader)?;
-            ids += 1;
+            // Each message repeats the name of its producer.
+            reader.charge(producer.len() + size_of::<(Message, StreamId)>())?;
+            let message =
+                Message { producer: producer.clone(), name: reader.string()?.into_owned() };
+            let id = read_id(reader)?;
+            producers.ids.insert(message, StreamId::new(id.millis, id.number));
         }
     }
-    Some(ids)
+    (producers.added, producers.duplicates) = (reader.length()?, reader.length()?);
+    Some(producers)
+}
+
+fn write_producers(producers: &Producers, out: &mut Vec<u8>) {
+    write_length(out, producers.retention.seconds);
+    write_length(out, producers.retention.max_size);
+    // Redis evicts the messages of a producer in this order.
+    let mut all: Vec<_> =
+        producers.ids.iter().map(|(it, id)| (&it.producer, id, &it.name)).collect();
+    all.sort_unstable();
+    let by_producer = || all.chunk_by(|one, next| one.0 == next.0);
+    write_length(out, by_producer().count() as u64);
+    for own in by_producer() {
+        write_string(out, own[0].0);
+        write_length(out, own.len() as u64);
+        for (_, id, name) in own {
+            write_string(out, name);
+            write_id(out, EntryId::new(id.millis, id.sequence));
+        }
+    }
+    write_length(out, producers.added);
+    write_length(out, producers.duplicates);
 }
 
 /// An id of 16 bytes, big-endian.
@@ -105,14 +136,17 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     if !pending.is_sorted_by(|one, next| one.0 < next.0) {
         return None;
     }
-    let mut assign = |reader: &mut Reader<'_>, consumer: usize| {
+    let mut assign = |reader: &mut Reader<'_>, consumer: usize, list: List| {
         let count = reader.count()?;
-        for _ in 0..count {
+        for number in 0..count {
             let id = node_id(reader.take(16)?)?;
             let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
             // No entry belongs to two consumers.
             if pending[place].3.replace(consumer).is_some() {
                 return None;
+            }
+            if list == List::Released {
+                pending[place].1 = number as u64;
             }
         }
         Some(count)
@@ -127,13 +161,14 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
             _ => Some(seen_at),
         };
         consumers.push(Consumer { name, seen_at, active_at });
-        assign(reader, number)?;
+        assign(reader, number, List::Own)?;
     }
-    // Entries that `XNACK` has released have no consumer. They get one with an empty name, as `XPENDING` of
-    // Redis shows them. Their time of delivery is 0, so others can claim them at once.
+    // Entries that `XNACK` has released get a consumer with an empty name, and the number of their release as
+    // the time of delivery: see `stream::released`.
     if layout == Layout::Fifth {
         let place = consumers.iter().position(|consumer| consumer.name.is_empty());
-        if assign(reader, place.unwrap_or(consumers.len()))? > 0 && place.is_none() {
+        if assign(reader, place.unwrap_or(consumers.len()), List::Released)? > 0 && place.is_none()
+        {
             consumers.push(Consumer { name: Vec::new(), seen_at: 0, active_at: None });
         }
     }
@@ -167,7 +202,7 @@ pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes what follows the nodes, in one of the first three layouts.
+/// Writes what follows the nodes, in one of the first four layouts.
 pub(super) fn write_state(
     stream: &Stream,
     (length, first_id): (u64, Option<EntryId>),
@@ -183,6 +218,9 @@ pub(super) fn write_state(
     }
     write_length(out, stream.groups.len() as u64);
     stream.groups.iter().for_each(|group| write_group(group, layout, out));
+    if layout == Layout::Fourth {
+        write_producers(stream.producers.as_deref().unwrap_or(&Producers::default()), out);
+    }
 }
 
 fn id_bytes(id: EntryId) -> [u8; 16] {

@@ -10,13 +10,14 @@ use super::{decode, module, seal, stream};
 use crate::hash::LATEST_DEADLINE;
 use crate::types::ValueType;
 
-/// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0 and 7.4.
+/// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0, 7.2, 7.4 and 8.6.
 const VERSION_2_6: u16 = 6;
 const VERSION_4_0: u16 = 8;
 const VERSION_5_0: u16 = 9;
 const VERSION_7_0: u16 = 10;
 const VERSION_7_2: u16 = 11;
 const VERSION_7_4: u16 = 12;
+const VERSION_8_6: u16 = 13;
 
 /// The oldest release that reads what is written. Redis and Valkey do not read each other's deadlines
 /// of fields.
@@ -27,12 +28,14 @@ pub enum Format {
     /// Without deadlines of fields. Valkey reads it, too.
     Redis7,
     Redis7_4,
+    /// The only one with idempotent producers of streams.
+    Redis8_6,
     Valkey9,
 }
 
 impl Format {
     pub fn has_field_deadlines(self) -> bool {
-        matches!(self, Format::Redis7_4 | Format::Valkey9)
+        matches!(self, Format::Redis7_4 | Format::Redis8_6 | Format::Valkey9)
     }
 
     /// The first bytes of a file.
@@ -41,6 +44,7 @@ impl Format {
             Format::Redis6 => b"REDIS0009",
             Format::Redis7 => b"REDIS0010",
             Format::Redis7_4 => b"REDIS0012",
+            Format::Redis8_6 => b"REDIS0013",
             Format::Valkey9 => b"VALKEY080",
         }
     }
@@ -56,7 +60,12 @@ pub fn encode_string(value: &[u8]) -> Vec<u8> {
 
 /// Serialises a value as the oldest Redis that can represent it.
 pub fn encode(object: &Object) -> Vec<u8> {
-    encode_for(object, Format::Redis7_4)
+    encode_for(object, Format::Redis8_6)
+}
+
+/// As [`encode`], but deadlines of fields have the form of Valkey 9. Valkey refuses what it cannot keep.
+pub fn encode_for_valkey(object: &Object) -> Vec<u8> {
+    if object.has_producers() { encode(object) } else { encode_for(object, Format::Valkey9) }
 }
 
 /// Serialises a value, without what the format cannot represent.
@@ -70,7 +79,10 @@ pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
 
 /// As [`encode`], but a stream has the form of Redis 7.2, which keeps when each consumer was last active.
 pub fn encode_exactly(object: &Object) -> Vec<u8> {
-    let Object::Stream(stream) = object else { return encode(object) };
+    let stream = match object {
+        Object::Stream(stream) if !stream.has_producers() => stream,
+        _ => return encode(object),
+    };
     let (mut out, entries) = (vec![kind::STREAM_3], &stream.entries);
     write_length(&mut out, entries.nodes().len() as u64);
     stream::write_nodes(entries, &mut out);
@@ -101,13 +113,23 @@ pub(super) struct Outline {
     /// Number of entries of a stream, and the first id.
     entries: u64,
     first_id: Option<EntryId>,
+    pub has_producers: bool,
 }
 
 impl Outline {
     pub fn new(value_type: ValueType, format: Format) -> Outline {
         let (first_deadline, first_id) = (None, None);
-        let (count, field_deadlines, entries) = (0, 0, 0);
-        Outline { format, value_type, count, field_deadlines, first_deadline, entries, first_id }
+        let (count, field_deadlines, entries, has_producers) = (0, 0, 0, false);
+        Outline {
+            format,
+            value_type,
+            count,
+            field_deadlines,
+            first_deadline,
+            entries,
+            first_id,
+            has_producers,
+        }
     }
 
     pub fn of(object: &Object, format: Format) -> Outline {
@@ -129,6 +151,7 @@ impl Outline {
                 fields.len()
             }
             Object::Stream(stream) => {
+                self.has_producers |= stream.has_producers();
                 self.entries += stream.entries.len() as u64;
                 self.first_id = self.first_id.or_else(|| stream.entries.first_id());
                 stream.entries.nodes().len()
@@ -144,13 +167,18 @@ impl Outline {
             (ValueType::List, ..) => (kind::LIST, VERSION_2_6),
             (ValueType::Set, ..) => (kind::SET, VERSION_2_6),
             (ValueType::SortedSet, ..) => (kind::SORTED_SET, VERSION_4_0),
-            (ValueType::Hash, Format::Redis7_4, Some(_)) => (kind::EXPIRING_HASH, VERSION_7_4),
+            (ValueType::Hash, Format::Redis7_4 | Format::Redis8_6, Some(_)) => {
+                (kind::EXPIRING_HASH, VERSION_7_4)
+            }
             // Valkey has its own meaning for this number.
             (ValueType::Hash, Format::Valkey9, Some(_)) => {
                 (kind::EXPIRING_HASH_OLD, Dialect::VALKEY_9)
             }
             (ValueType::Hash, ..) => (kind::HASH, VERSION_2_6),
             (ValueType::Stream, Format::Redis6, _) => (kind::STREAM_1, VERSION_5_0),
+            (ValueType::Stream, Format::Redis8_6, _) if self.has_producers => {
+                (kind::STREAM_4, VERSION_8_6)
+            }
             (ValueType::Stream, ..) => (kind::STREAM_2, VERSION_7_0),
             (ValueType::Module(_), ..) => (kind::MODULE, VERSION_4_0),
         }
@@ -170,7 +198,9 @@ impl Outline {
     }
 
     pub fn write_start(&self, out: &mut Vec<u8>) {
-        if let (Format::Redis7_4, Some(first)) = (self.format, self.first_deadline) {
+        if let (Format::Redis7_4 | Format::Redis8_6, Some(first)) =
+            (self.format, self.first_deadline)
+        {
             out.extend_from_slice(&first.min(LATEST_DEADLINE).to_le_bytes());
         }
         write_length(out, self.count);
@@ -203,12 +233,18 @@ impl Outline {
 
     /// Writes what follows the entries of a stream.
     pub fn write_stream_state(&self, state: &Stream, out: &mut Vec<u8>) {
-        let layout = if self.format == Format::Redis6 { Layout::First } else { Layout::Second };
+        let layout = match self.kind().0 {
+            kind::STREAM_1 => Layout::First,
+            kind::STREAM_4 => Layout::Fourth,
+            _ => Layout::Second,
+        };
         stream::write_state(state, (self.entries, self.first_id), layout, out);
     }
 
     fn write_field(&self, field: &Field, out: &mut Vec<u8>) {
-        if let (Format::Redis7_4, Some(first)) = (self.format, self.first_deadline) {
+        if let (Format::Redis7_4 | Format::Redis8_6, Some(first)) =
+            (self.format, self.first_deadline)
+        {
             let distance = |at: u64| at.min(LATEST_DEADLINE) - first.min(LATEST_DEADLINE);
             write_length(out, field.expires_at.map_or(0, |at| distance(at) + 1));
         }

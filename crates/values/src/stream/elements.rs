@@ -11,6 +11,7 @@
 //!  3 │ length │ name │ generation │ 0-0 │ 2 │ time │ id
 //!                                        nothing; the time of delivery of a pending entry
 //!  4 │ length │ name │ generation        nothing; these pending entries are removed
+//!  5, 6, 7                               messages of idempotent producers: see `sent`
 //! ```
 //!
 //! An element contains a block of up to 100 entries. So the index needs 10 bytes of memory for each
@@ -34,7 +35,7 @@
 use std::borrow::Cow;
 
 use super::group::{self, Consumer, Group, Groups, Pending};
-use super::{Block, NotLoaded, StoredGroups, Stream, StreamId};
+use super::{Block, NotLoaded, Producers, Sent, SentBy, StoredGroups, Stream, StreamId};
 use crate::elements::{CollectionId, MAX_NAME, Part, Put, Scattered};
 use crate::listpack;
 use crate::packing::{fold_sign, read_number, unfold_sign, write_number};
@@ -127,6 +128,7 @@ pub enum ElementKey<'k> {
     Delivery(PendingList<'k>, i64, StreamId),
     /// A list whose entries are no longer pending, but may still be stored.
     Removed(PendingList<'k>),
+    Sent(SentBy, Sent<'k>),
 }
 
 impl<'k> ElementKey<'k> {
@@ -148,6 +150,7 @@ impl<'k> ElementKey<'k> {
                 [&parts.concat()[..], &time[..], &ordered(id)[..]].concat()
             }
             ElementKey::Removed(list) => [&[REMOVED][..], &list.encode()[..]].concat(),
+            ElementKey::Sent(by, sent) => sent.suffix(by),
         }
     }
 
@@ -193,17 +196,17 @@ impl<'k> ElementKey<'k> {
                 let (list, rest) = PendingList::decode(rest)?;
                 rest.is_empty().then_some(ElementKey::Removed(list))
             }
-            _ => None,
+            _ => Sent::parse(suffix).map(|(by, sent)| ElementKey::Sent(by, sent)),
         }
     }
 }
 
 /// An id as bytes with the order of ids.
-fn ordered(id: StreamId) -> [u8; 16] {
+pub(super) fn ordered(id: StreamId) -> [u8; 16] {
     ((u128::from(id.millis) << 64) | u128::from(id.sequence)).to_be_bytes()
 }
 
-fn read_ordered(bytes: &[u8]) -> Option<StreamId> {
+pub(super) fn read_ordered(bytes: &[u8]) -> Option<StreamId> {
     let id = u128::from_be_bytes(bytes.try_into().ok()?);
     Some(StreamId::new((id >> 64) as u64, id as u64))
 }
@@ -275,6 +278,7 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
         Some(ElementKey::Pending(..)) => PendingElement::decode(value).is_some(),
         Some(ElementKey::Consumer(_, name)) => decode_consumer(name, value).is_some(),
         Some(ElementKey::Delivery(..) | ElementKey::Removed(_)) => value.is_empty(),
+        Some(ElementKey::Sent(by, sent)) => sent.with_value(by, value).is_some(),
         None => false,
     }
 }
@@ -317,7 +321,14 @@ impl Stream<'static> {
                 owner.not_loaded = owner.not_loaded.saturating_sub(1);
                 group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
             }
-            ElementKey::Delivery(..) | ElementKey::Removed(_) => {}
+            ElementKey::Sent(SentBy::Name, sent) => {
+                let sent = sent.with_value(SentBy::Name, value)?;
+                if let Some(producers) = self.producers.as_mut().filter(|it| it.epoch == sent.epoch)
+                {
+                    producers.ids.insert(sent.message(), sent.id);
+                }
+            }
+            ElementKey::Delivery(..) | ElementKey::Removed(_) | ElementKey::Sent(..) => {}
         }
         Some(())
     }
@@ -432,12 +443,14 @@ impl Stream<'static> {
         let (max_deleted_id, rest) = StreamId::decode(rest)?;
         let (entries_added, rest) = read_u64(rest)?;
         let (entries, rest) = read_u64(rest)?;
-        let (blocks, _) = read_u64(rest)?;
+        let (blocks, rest) = read_u64(rest)?;
+        let producers = if rest.is_empty() { None } else { Some(Producers::read_state(rest)?) };
         let (entries, blocks) = (usize::try_from(entries).ok()?, usize::try_from(blocks).ok()?);
         *self = Stream {
             last_id,
             max_deleted_id,
             entries_added,
+            producers,
             groups: StoredGroups::Separate(Groups::new()),
             blocks: Vec::new(),
             not_loaded: NotLoaded { entries, blocks },
@@ -453,6 +466,7 @@ impl Stream<'static> {
         for number in [self.entries_added, self.count() as u64, self.block_count() as u64] {
             value.extend_from_slice(&number.to_le_bytes());
         }
+        self.producers.iter().for_each(|producers| producers.write_state(&mut value));
         value
     }
 
@@ -503,6 +517,12 @@ impl Stream<'static> {
                 if group.is_ordered {
                     put(ElementKey::Delivery(list, delivered_at, *id), Cow::default());
                 }
+            }
+        }
+        for sent in self.producers.iter().flat_map(|producers| producers.sent()) {
+            sent.fits().then_some(())?;
+            for by in SentBy::ALL {
+                put(ElementKey::Sent(by, sent), sent.value(by).into());
             }
         }
         Some(elements)

@@ -1,6 +1,6 @@
 //! Streams as plain data, for `DUMP`, `RESTORE` and exports.
 
-use super::{Group, Groups, Pending, Stream, StreamEntries, StreamId, group};
+use super::{Group, Groups, Pending, Producers, Retention, Stream, StreamEntries, StreamId, group};
 use crate::listpack;
 use crate::rdb::{self, EntryId, Object};
 use crate::types::Exchange;
@@ -17,7 +17,7 @@ impl Exchange for Stream<'static> {
             last_id: outer(self.last_id),
             max_deleted_id: outer(self.max_deleted_id),
             entries_added: self.entries_added,
-            producer_ids: None,
+            producers: self.producers.map(|it| Box::new(Producers { epoch: 0, ..*it })),
             groups: groups.into_iter().map(|(name, group)| outer_group(name, group)).collect(),
         })
     }
@@ -31,6 +31,10 @@ impl Exchange for Stream<'static> {
         stream.last_id = inner(object.last_id);
         stream.max_deleted_id = inner(object.max_deleted_id);
         stream.entries_added = object.entries_added;
+        if let Some(producers) = &object.producers {
+            Retention::new(producers.retention.seconds, producers.retention.max_size)?;
+        }
+        stream.producers = object.producers;
         let mut groups = Groups::new();
         for group in object.groups {
             let (name, group) = inner_group(group)?;
@@ -70,7 +74,8 @@ pub(super) fn inner(id: EntryId) -> StreamId {
     StreamId::new(id.millis, id.number)
 }
 
-fn outer_group(name: Vec<u8>, group: Group) -> rdb::Group {
+fn outer_group(name: Vec<u8>, mut group: Group) -> rdb::Group {
+    group.export_released();
     let time = |time: i64| u64::try_from(time).unwrap_or(0);
     let consumers = group.consumers.into_iter().map(|consumer| rdb::Consumer {
         name: consumer.name,
@@ -110,5 +115,6 @@ fn inner_group(object: rdb::Group) -> Option<(Vec<u8>, Group)> {
         let (delivered_at, deliveries) = (time(pending.delivered_at), time(pending.deliveries));
         group.pending.insert(inner(pending.id), Pending { consumer, delivered_at, deliveries });
     }
+    group.import_released();
     Some((object.name, group))
 }

@@ -125,9 +125,9 @@ impl Group {
         self.pending.len() + not_loaded.sum::<usize>() + self.other_pending
     }
 
-    /// Number of consumers.
+    /// Number of consumers. In a large stream, the [holder](super::HOLDER) must be loaded.
     pub fn consumer_count(&self) -> usize {
-        self.consumers.len() + self.other_consumers
+        self.consumers.iter().filter(|it| !it.is_holder()).count() + self.other_consumers
     }
 }
 

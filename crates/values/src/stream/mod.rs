@@ -7,6 +7,8 @@
 //!  └─────────┴─────────────────┴───────────────┴──────────┴─────────┴─────────┴───┘
 //! ```
 //!
+//! If the stream has [`Producers`], they follow the groups.
+//!
 //! Parsing a [`Stream`] finds the blocks, but does not decode them. So an entry is added without
 //! decoding the others. Only commands on groups decode the groups.
 //!
@@ -21,7 +23,10 @@ mod group;
 mod id;
 mod nodes;
 mod packed_entries;
+mod producers;
 mod progress;
+mod released;
+mod sent;
 mod tally;
 mod trim;
 
@@ -39,7 +44,10 @@ pub use self::elements::{
 pub use self::group::{Consumer, Group, Groups, Pending};
 pub use self::id::{IdError, StreamId};
 pub use self::packed_entries::StreamEntries;
+pub use self::producers::{Message, Producers, Retention, Tracked};
 pub use self::progress::Extent;
+pub use self::released::{HOLDER, RELEASES};
+pub use self::sent::{LONGEST_MESSAGE, Sent, SentBy};
 pub(crate) use self::tally::StreamTally;
 pub use self::trim::{DEFAULT_LIMIT, Precision, Threshold, Trim, Trimming};
 
@@ -55,6 +63,8 @@ pub struct Stream<'a> {
     pub max_deleted_id: StreamId,
     /// Number of entries that were ever added.
     pub entries_added: u64,
+    /// `None` until an idempotent producer or its settings are used.
+    pub producers: Option<Box<Producers>>,
     groups: StoredGroups<'a>,
     /// No block is empty.
     blocks: Vec<Block<'a>>,
@@ -118,6 +128,7 @@ impl<'a> Stream<'a> {
         let (max_deleted_id, rest) = StreamId::decode(rest)?;
         let (added, rest) = rest.split_first_chunk()?;
         let (groups, mut rest) = listpack::split(rest)?;
+        let producers = Producers::unpack(&mut rest)?;
         let mut blocks = Vec::new();
         while !rest.is_empty() {
             let (block, after) = Block::decode(rest)?;
@@ -127,13 +138,22 @@ impl<'a> Stream<'a> {
         let entries_added = u64::from_le_bytes(*added);
         let groups = StoredGroups::Packed(groups.into());
         let not_loaded = NotLoaded::default();
-        Some(Stream { last_id, max_deleted_id, entries_added, groups, blocks, not_loaded })
+        Some(Stream {
+            last_id,
+            max_deleted_id,
+            entries_added,
+            producers,
+            groups,
+            blocks,
+            not_loaded,
+        })
     }
 
     /// Length of the stored stream, in bytes.
     pub fn encoded_length(&self) -> usize {
         let blocks: usize = self.blocks.iter().map(Block::length).sum();
-        2 * StreamId::LENGTH + size_of::<u64>() + self.packed_groups().len() + blocks
+        let producers = self.producers.as_ref().map_or(0, |it| it.packed().len());
+        2 * StreamId::LENGTH + size_of::<u64>() + self.packed_groups().len() + producers + blocks
     }
 
     /// Number of entries.
@@ -298,6 +318,7 @@ impl<'a> Stream<'a> {
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
             entries_added: self.entries_added,
+            producers: self.producers,
             groups: match self.groups {
                 StoredGroups::Packed(pack) => StoredGroups::Packed(Cow::Owned(pack.into_owned())),
                 StoredGroups::Separate(groups) => StoredGroups::Separate(groups),
@@ -314,6 +335,7 @@ impl Default for Stream<'_> {
             last_id: StreamId::MIN,
             max_deleted_id: StreamId::MIN,
             entries_added: 0,
+            producers: None,
             groups: StoredGroups::Packed(Cow::Borrowed(listpack::EMPTY)),
             blocks: Vec::new(),
             not_loaded: NotLoaded::default(),
@@ -335,6 +357,7 @@ impl Collection for Stream<'static> {
         self.max_deleted_id.encode(into);
         into.extend_from_slice(&self.entries_added.to_le_bytes());
         into.extend_from_slice(&self.packed_groups());
+        self.producers.iter().for_each(|producers| into.extend(producers.packed()));
         self.blocks.iter().for_each(|block| block.encode(into));
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::elements::decode_consumer;
-use super::{Block, ElementKey, PendingElement, PendingList, Stream, StreamId, group};
+use super::{Block, ElementKey, PendingElement, PendingList, SentBy, Stream, StreamId, group};
 use crate::elements::{Balance, Contradiction, require};
 
 const MALFORMED: Contradiction = "it has a malformed element";
@@ -22,6 +22,8 @@ pub(crate) struct StreamTally {
     owners: Balance,
     /// Pending entries against their deliveries.
     deliveries: Balance,
+    /// Messages of producers against their two indexes.
+    messages: Balance,
     /// The names and generations of pending lists that have neither a group nor a note of removal.
     unowned: BTreeSet<(Vec<u8>, u64)>,
 }
@@ -67,6 +69,13 @@ impl StreamTally {
             | ElementKey::Delivery(list, ..) => {
                 self.unowned.insert((list.group.to_vec(), list.generation));
             }
+            ElementKey::Sent(SentBy::Name, sent) => {
+                let sent = sent.with_value(SentBy::Name, value).ok_or(MALFORMED)?;
+                for by in [SentBy::Producer, SentBy::Age] {
+                    self.messages.add(&[&sent.suffix(by)], 1);
+                }
+            }
+            ElementKey::Sent(..) => self.messages.subtract(&[suffix]),
             ElementKey::Removed(list) => {
                 self.unowned.remove(&(list.group.to_vec(), list.generation));
             }
@@ -83,6 +92,7 @@ impl StreamTally {
         let has_all = self.state.ok_or("its counters are missing")? == (self.entries, self.blocks);
         require(has_all, "its length differs from the number of its entries")?;
         require(self.unowned.is_empty(), "it has pending entries of no group")?;
+        require(self.messages.is_even(), "the messages of its producers and their indexes differ")?;
         require(self.owners.is_even(), "its consumers and its pending entries differ")?;
         require(self.deliveries.is_even(), "its pending entries and their index by time differ")
     }

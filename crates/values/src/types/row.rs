@@ -129,7 +129,7 @@ impl Row {
             rdb_id: rdb::module::id(T::INFO.name, T::RDB_VERSION),
             body_length: |state| T::decode(state).map(|value| value.body_length()),
             read_rdb: |reader| T::read_rdb(reader).map(|value| value.encode()),
-            write_rdb: |state| T::decode(state).map(|value| value.write_rdb()),
+            write_rdb: |state| T::decode_stored(state).map(|value| value.write_rdb()),
             loader: T::LOADER,
         });
         Row { value_type: ValueType::Module(ModuleType(T::INFO.number)), info: T::INFO, functions }

@@ -25,6 +25,7 @@ pub(super) const TYPES: &[Row] = &[
         TypeInfo::new(3, "zset").length("ZCARD", "members").encoding("skiplist"),
     ),
     Row::module::<crate::bloom::Bloom>(),
+    Row::module::<crate::json::Json>(),
     #[cfg(test)]
     Row::module::<crate::module::tests::Canvas>(),
 ];

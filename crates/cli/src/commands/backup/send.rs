@@ -7,7 +7,7 @@ use aryavarth_resp::{Value, cmd};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Endpoint, Link, databases};
+use crate::remote::{Effect, Endpoint, Link, databases, search_indexes};
 
 /// Maximum bytes in a request. The limits of a server cannot be set below 1 MiB.
 const BATCH: usize = 1000 << 10;
@@ -22,7 +22,7 @@ pub enum OldData {
 }
 
 impl OldData {
-    /// Fails with [`Exit::NotEmpty`] if the server has keys or functions that must not be replaced.
+    /// Fails with [`Exit::NotEmpty`] if the server has keys, functions or indexes that must not be replaced.
     pub fn check(self, endpoint: &Endpoint) -> Result<()> {
         let mut link = endpoint.connect()?;
         if self == OldData::Replace {
@@ -32,10 +32,11 @@ impl OldData {
         let found = match () {
             () if !databases(&mut link)?.is_empty() => "keys",
             () if libraries != Value::Array(Vec::new()) => "functions",
+            () if !search_indexes(&mut link)?.is_empty() => "search indexes",
             () => return Ok(()),
         };
         let text = format!("{} has {found}; nothing was restored", endpoint.address);
-        let advice = "--replace replaces all its keys and functions; to add some keys, restore to a --dir, then `export` and `import`";
+        let advice = "--replace replaces all its keys, functions and indexes; to add some keys, restore to a --dir, then `export` and `import`";
         Err(Failure::new(Exit::NotEmpty, text).hinted(Exit::NotEmpty, advice))
     }
 }

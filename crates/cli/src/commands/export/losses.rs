@@ -17,7 +17,7 @@ pub struct Losses {
     /// Keyspaces that no server shows as a database.
     pub keyspaces: u64,
     pub unknown_types: u64,
-    /// Streams of a Redis with idempotent producers.
+    /// Streams with idempotent producers, in an RDB file for an older release.
     pub producers: u64,
     /// Whether the server has refused to show its functions, or the copy of a node lacks them.
     pub unread_libraries: bool,
@@ -27,6 +27,7 @@ pub struct Losses {
     pub other_databases: u64,
     pub collections: u64,
     pub libraries: u64,
+    pub indexes: u64,
     pub names: u64,
     pub deadlines: u64,
 }
@@ -37,7 +38,12 @@ impl Losses {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [
             (self.keyspaces, "", "other keyspace", " (--keyspace exports one)"),
-            (self.producers, "the idempotent producers of ", "stream", ""),
+            (
+                self.producers,
+                "the idempotent producers of ",
+                "stream",
+                " (--format rdb keeps that)",
+            ),
             (self.unknown_types, "", "key", " of unknown types"),
             (
                 self.field_deadlines,
@@ -48,6 +54,7 @@ impl Losses {
             (self.other_databases, "", "key", &format!(" of other databases{JSONL}")),
             (self.collections, "", "key", &format!(" of other types than string{JSONL}")),
             (self.libraries, "", "function library", JSONL),
+            (self.indexes, "", "search index", JSONL),
             (self.names, "the key of ", "record", JSONL),
             (self.deadlines, "the expiry of ", "record", JSONL),
         ];

@@ -19,8 +19,8 @@ use crate::store::{Directory, Flow, dump_failure};
 
 type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 
-/// Writes everything to `target`, and returns the number of keys. The file has the format `newest` only if
-/// Redis 7.0 cannot represent the data.
+/// Writes everything to `target`, and returns the number of keys. The file has the oldest format that keeps
+/// all data, up to `newest`.
 pub fn write(
     source: &mut Source,
     target: &mut Target<'_>,
@@ -28,8 +28,7 @@ pub fn write(
     corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
-    let needs_newest = newest.has_field_deadlines() && has_field_deadlines(source)?;
-    let format = if needs_newest { newest } else { Format::Redis7 };
+    let format = oldest_format(source, newest)?;
     let seconds = (now().0 / 1000).to_string();
     let settings = [("redis-bits", "64"), ("ctime", &seconds)];
     let mut writer = RdbWriter::begin(Sink(target), format, &settings).map_err(failure)?;
@@ -43,30 +42,47 @@ pub fn write(
         Source::Server(_) => write_records(source, &mut writer, corruption, lost)?,
     };
     lost.field_deadlines = writer.lost_field_deadlines();
+    lost.producers = writer.lost_producers();
     writer.finish().map_err(failure)?;
     Ok(written)
 }
 
 /// Reads all keys, as the header of the file depends on the answer.
-fn has_field_deadlines(source: &mut Source) -> Result<bool> {
-    let lost = &mut Losses::default();
+fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
+    let (lost, mut format) = (&mut Losses::default(), Format::Redis7);
+    if newest == format {
+        return Ok(format);
+    }
+    // Returns whether further keys could change the format.
+    let mut note = |(has_deadlines, has_producers): (bool, bool)| {
+        format = match newest {
+            Format::Redis8_6 if has_producers => newest,
+            Format::Redis8_6 if has_deadlines => Format::Redis7_4,
+            _ if has_deadlines => newest,
+            _ => format,
+        };
+        format != newest
+    };
     if let Source::Directory(directory, _) = source {
         let reader = Reader::new(&directory.store)?.salvaging();
         for (_, keyspace) in databases(directory, lost)? {
             // The export itself reports what cannot be read.
-            let mut entries = keyspace.export()?.flatten();
-            if entries.any(|entry| reader.field_deadlines(&entry).is_ok_and(|count| count > 0)) {
-                return Ok(true);
+            for entry in keyspace.export()?.flatten() {
+                let has_deadlines = reader.field_deadlines(&entry).is_ok_and(|count| count > 0);
+                if !note((has_deadlines, reader.has_producers(&entry).unwrap_or(false))) {
+                    return Ok(newest);
+                }
             }
         }
-        return Ok(false);
+        return Ok(format);
     }
-    let mut has_any = false;
     source.records(&mut Corruption::stopping(), lost, &mut |_, record| {
-        has_any = !types::field_deadlines(record.tag, &record.value, UnixMillis(0)).is_empty();
-        Ok(if has_any { Flow::Stop } else { Flow::Continue })
+        let deadlines = types::field_deadlines(record.tag, &record.value, UnixMillis(0));
+        let has_producers = record.tag == ValueType::Stream.tag()
+            && types::unpack(record.tag, &record.value).is_some_and(|it| it.has_producers());
+        Ok(if note((!deadlines.is_empty(), has_producers)) { Flow::Continue } else { Flow::Stop })
     })?;
-    Ok(has_any)
+    Ok(format)
 }
 
 fn write_directory(

@@ -156,7 +156,6 @@ fn records_of_server(
             flow = each(database, record)?;
             Ok::<Flow, Failure>(flow)
         })?;
-        lost.producers += std::mem::take(&mut server.lost_producers);
         if flow == Flow::Stop {
             // Replies for the rest of the page are still on their way.
             return server.reconnect();

@@ -5,6 +5,7 @@ use aryavarth_topology::Mode;
 use aryavarth_values::types::ValueType;
 use indicatif::HumanBytes;
 
+use super::indexes;
 use super::losses::{self, EXAMPLES};
 use super::servers::{Master, Source, Target, setting};
 use crate::arguments::Migrate;
@@ -12,7 +13,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Link, Pages, Selection, unexpected};
+use crate::remote::{Effect, Link, Pages, Selection, search_indexes, unexpected};
 
 /// Number of bytes of a key that an error shows.
 const SHOWN: usize = 60;
@@ -46,7 +47,6 @@ pub(super) fn run(
         seen: 0,
         total,
         refused: 0,
-        with_producers: 0,
         examples: Vec::new(),
     };
     for Master { link, info } in &mut source.masters {
@@ -56,14 +56,10 @@ pub(super) fn run(
         }
     }
     let (refused, examples) = (search.refused, search.examples.join("; "));
-    let producers = (search.with_producers > 0).then(|| {
-        format!("the idempotent producers of {}", counted(search.with_producers, "stream"))
-    });
     drop(search);
     losses::warn_of_settings(source, target, style)?;
     let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
-    let lost =
-        [keys, producers, losses::search_indexes(source)?, losses::users(source, target, style)?];
+    let lost = [keys, indexes::refused(source, target)?, losses::users(source, target, style)?];
     let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
     if !lost.is_empty() {
         let text = format!("cannot be taken over: {lost}");
@@ -80,7 +76,7 @@ pub(super) fn run(
 /// Fails if data of the target would be lost.
 fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
     let nodes = target.at_each_node(|link| link.info("default"))?;
-    let name = target.link.name();
+    let name = target.link.name().to_owned();
     if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
         let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));
         return Err(failure.hinted(Exit::Usage, "name the server that takes over with --to"));
@@ -88,8 +84,12 @@ fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Re
     let keys = nodes.iter().map(|node| node.databases().map(|(_, keys)| keys).sum::<u64>());
     let keys =
         if target.mode == Some(Mode::Sharded) { keys.sum() } else { keys.max().unwrap_or(0) };
-    if keys > 0 && !arguments.replace && !target.follows(source) {
-        let failure = Failure::new(Exit::NotEmpty, format!("{name} has {}", counted(keys, "key")));
+    let (count, what) = match keys {
+        0 => (search_indexes(&mut target.link)?.len() as u64, "search index"),
+        _ => (keys, "key"),
+    };
+    if count > 0 && !arguments.replace && !target.follows(source) {
+        let failure = Failure::new(Exit::NotEmpty, format!("{name} has {}", counted(count, what)));
         return Err(failure.hinted(Exit::NotEmpty, "--replace erases all its data"));
     }
     Ok(())
@@ -121,8 +121,6 @@ struct KeySearch {
     seen: u64,
     total: u64,
     refused: u64,
-    /// Number of streams with idempotent producers.
-    with_producers: u64,
     examples: Vec<String>,
 }
 
@@ -133,11 +131,9 @@ impl KeySearch {
         let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
         let may_have_other_types = !matches!(modules, Value::Array(list) if list.is_empty())
             || !matches!(arrays, Value::Error(error) if error.to_string().contains("nknown"));
-        let may_have_producers = losses::knows_producers(link)?;
-        let needs_types = may_have_other_types || may_have_producers;
         let mut pages = Pages::of(Selection::default());
         while let Some(keys) = pages.next(link)? {
-            let mut types = if needs_types { types(link, &keys)? } else { Vec::new() };
+            let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), NO_TYPE.to_owned());
             for (key, type_name) in keys.iter().zip(types) {
                 if type_name != NO_TYPE && ValueType::named(type_name.as_bytes()).is_none() {
@@ -150,8 +146,6 @@ impl KeySearch {
                     self.refuse(database, key, "is empty");
                 } else if key.len() as u64 > self.longest_key {
                     self.refuse(database, key, "is longer than max-key-length");
-                } else if may_have_producers && type_name == "stream" {
-                    self.with_producers += u64::from(losses::has_producers(link, key)?);
                 }
             }
             self.seen += keys.len() as u64;

@@ -21,7 +21,7 @@ use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
-use crate::remote::{Effect, Link};
+use crate::remote::{Effect, Link, ServerKind};
 
 /// Longest time for which neither server accepts writes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -78,6 +78,7 @@ pub(super) fn run(
         warn(output.style(), Exit::Input, &format!("the new server lacks {users}"));
     }
     super::await_catching_up(&mut source, &mut target)?;
+    let has_indexes = super::indexes::await_same(&source, &mut target, output.style())? > 0;
     data_limit::check(&mut target, migrate)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
@@ -121,6 +122,9 @@ pub(super) fn run(
         "\nNext: change the address in the application to {new}. For a way back, make the old server \
          a replica of it (REPLICAOF)."
     );
+    if has_indexes && ServerKind::from_info(&source.masters[0].info) == ServerKind::Redis {
+        text += " That drops its search indexes: create them again before clients return to it.";
+    }
     output.result(&json!({"step": "finished", "pause_ms": pause}), &text)
 }
 

@@ -1,4 +1,4 @@
-//! Finds what the old server has besides keys and functions. Replication does not copy it.
+//! Finds what the old server has besides keys, functions and indexes. Replication does not copy it.
 
 use aryavarth_resp::{Command, Value, cmd};
 
@@ -11,40 +11,8 @@ use crate::remote::{Effect, Link};
 /// Number of names that a message lists.
 pub(super) const EXAMPLES: usize = 5;
 /// Settings on which applications rely.
-const SETTINGS: [&str; 3] = ["maxmemory", "maxmemory-policy", "notify-keyspace-events"];
-/// What `XINFO STREAM` shows of a stream without idempotent producers.
-const UNUSED_PRODUCERS: [(&str, i64); 3] =
-    [("iids-tracked", 0), ("idmp-duration", 100), ("idmp-maxsize", 100)];
-
-/// Describes the search indexes of the source. `None` if it has none.
-pub(super) fn search_indexes(source: &mut Source) -> Result<Option<String>> {
-    let mut indexes = Vec::new();
-    for master in &mut source.masters {
-        indexes.extend(names(&mut master.link, &cmd("FT._LIST"))?.unwrap_or_default());
-    }
-    Ok(describe(indexes, |count| match count {
-        1 => "1 search index".to_owned(),
-        _ => format!("{count} search indexes"),
-    }))
-}
-
-/// Whether streams of the source can have idempotent producers, as since Redis 8.6.
-pub(super) fn knows_producers(link: &mut Link) -> Result<bool> {
-    let reply = link.try_ask(&cmd("COMMAND").arg("INFO").arg("xcfgset"), Effect::Reads)?;
-    Ok(matches!(reply, Value::Array(found) if matches!(found[..], [Value::Array(_)])))
-}
-
-/// Whether a stream has ids of idempotent producers, or settings for them.
-pub(super) fn has_producers(link: &mut Link, key: &[u8]) -> Result<bool> {
-    let reply = link.try_ask(&cmd("XINFO").arg("STREAM").arg(key), Effect::Reads)?;
-    let Value::Array(fields) = reply else { return Ok(false) };
-    Ok(fields.chunks_exact(2).any(|field| match field {
-        [Value::Bulk(name), Value::Integer(value)] => {
-            UNUSED_PRODUCERS.iter().any(|(it, unused)| it.as_bytes() == name && value != unused)
-        }
-        _ => false,
-    }))
-}
+const SETTINGS: [&str; 4] =
+    ["maxmemory", "maxmemory-policy", "notify-keyspace-events", "search-default-dialect"];
 
 /// Describes the users of the source that the target lacks. `None` if there are none.
 pub(super) fn users(

@@ -10,6 +10,7 @@
 mod checks;
 mod data_limit;
 mod finish;
+mod indexes;
 mod losses;
 mod servers;
 
@@ -61,6 +62,7 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
     data_limit::check(&mut target, arguments)?;
+    indexes::await_same(&source, &mut target, output.style())?;
     let finish = endpoint.command_line().words("migrate finish");
     let text = format!(
         "{} has caught up with {}, and follows it. Clients can read from both.\n\

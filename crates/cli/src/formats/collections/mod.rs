@@ -25,7 +25,14 @@ use serde_json::{Map, Value};
 use self::parts::{Score, Text};
 use self::stream::JsonStream;
 
+/// The members of objects are sorted, so that equal values have the same text.
 pub fn to_json(object: Object) -> Value {
+    let mut json = unsorted(object);
+    json.sort_all_objects();
+    json
+}
+
+fn unsorted(object: Object) -> Value {
     let written = match object {
         Object::String(bytes) => return Text(bytes).into(),
         Object::Hash(fields) => return hash(fields),

@@ -9,9 +9,15 @@
 //! ```
 //!
 //! A pending entry has its id, the time of the last delivery, and the number of deliveries.
-//! `entries_read` and `active_at` are null if unknown.
+//! `entries_read` and `active_at` are null if unknown. Entries that `XNACK` has released have a consumer
+//! with an empty name. Only a stream with idempotent producers has this member:
+//!
+//! ```text
+//! "producers":{"duration":100,"max_size":100,"added":1,"duplicates":0,"messages":[["p","m","1-2"]]}
+//! ```
 
-use aryavarth_values::rdb::{Consumer, Group, Pending, Stream, StreamEntry};
+use aryavarth_values::rdb::{Consumer, EntryId, Group, Pending, Stream, StreamEntry};
+use aryavarth_values::stream::{Message, Producers, Retention, StreamId};
 use serde::{Deserialize, Serialize};
 
 use super::parts::{Id, Text};
@@ -24,6 +30,40 @@ pub struct JsonStream {
     max_deleted_id: Id,
     entries_added: u64,
     groups: Vec<JsonGroup>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    producers: Option<JsonProducers>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonProducers {
+    duration: u64,
+    max_size: u64,
+    added: u64,
+    duplicates: u64,
+    /// The producer, the name of the message, and the id of its entry.
+    messages: Vec<(Text, Text, Id)>,
+}
+
+impl From<Producers> for JsonProducers {
+    fn from(Producers { retention, added, duplicates, ids, .. }: Producers) -> JsonProducers {
+        let messages = ids.into_iter().map(|(Message { producer, name }, id)| {
+            (Text(producer), Text(name), Id(EntryId::new(id.millis, id.sequence)))
+        });
+        let Retention { seconds: duration, max_size } = retention;
+        JsonProducers { duration, max_size, added, duplicates, messages: messages.collect() }
+    }
+}
+
+impl From<JsonProducers> for Producers {
+    fn from(json: JsonProducers) -> Producers {
+        let JsonProducers { duration: seconds, max_size, added, duplicates, messages } = json;
+        let ids = messages.into_iter().map(|(Text(producer), Text(name), Id(id))| {
+            (Message { producer, name }, StreamId::new(id.millis, id.number))
+        });
+        let retention = Retention { seconds, max_size };
+        Producers { retention, added, duplicates, ids: ids.collect(), ..Producers::default() }
+    }
 }
 
 /// Names and values in turn.
@@ -79,6 +119,7 @@ impl From<Stream> for JsonStream {
             max_deleted_id: Id(stream.max_deleted_id),
             entries_added: stream.entries_added,
             groups: stream.groups.into_iter().map(JsonGroup::from).collect(),
+            producers: stream.producers.map(|producers| JsonProducers::from(*producers)),
         }
     }
 }
@@ -113,7 +154,7 @@ impl JsonStream {
             last_id: self.last_id.0,
             max_deleted_id: self.max_deleted_id.0,
             entries_added: self.entries_added,
-            producer_ids: None,
+            producers: self.producers.map(|producers| Box::new(producers.into())),
             groups: self.groups.into_iter().map(JsonGroup::into_group).collect(),
         }
     }

@@ -29,7 +29,7 @@ fn stream() -> Stream {
         last_id: EntryId::new(6, 0),
         max_deleted_id: EntryId::new(6, 0),
         entries_added: 3,
-        producer_ids: None,
+        producers: None,
         groups: vec![Group {
             name: b"g".to_vec(),
             last_id: second,

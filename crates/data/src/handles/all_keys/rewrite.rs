@@ -70,6 +70,11 @@ impl Led {
         if leads_any && shards.iter().all(|it| own.contains(it)) { Ok(led) } else { Err(LOST) }
     }
 
+    /// Whether no shard that both have has had another term in between.
+    pub fn has_terms_of(&self, earlier: &Led) -> bool {
+        self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
+    }
+
     /// Commits what `write` adds to a batch for each key, with at most `most` bytes at a time. Returns the first
     /// corrupt record, which may hide keys.
     ///

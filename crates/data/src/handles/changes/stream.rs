@@ -3,16 +3,17 @@
 //! ```text
 //!  entries     XADD with its id, XTRIM MAXLEN, XDEL; XSETID if the counters still differ
 //!  groups      XGROUP CREATE, DESTROY, SETID, CREATECONSUMER, DELCONSUMER
-//!  pending     XCLAIM … TIME … RETRYCOUNT … FORCE JUSTID, XACK
+//!  pending     XCLAIM … TIME … RETRYCOUNT … FORCE JUSTID, XACK; released entries have the consumer ""
+//!  producers   XCFGSET, XIDMPRECORD
 //! ```
 //!
-//! As in Redis, a replica does not learn when a consumer was last seen.
+//! As in Redis, a replica does not learn when a consumer was last seen. Nor does it count repeated messages.
 
 use std::collections::BTreeSet;
 
 use aryavarth::UnixMillis;
 use aryavarth_resp::{Command, cmd};
-use aryavarth_values::stream::{DeletionPolicy, Group, Stream, StreamId};
+use aryavarth_values::stream::{DeletionPolicy, Group, Producers, Stream, StreamId};
 
 use super::Description;
 use crate::changes::records;
@@ -28,10 +29,11 @@ impl Description<'_> {
         self.add_with(self.begin("XADD").arg(id.to_string()), fields);
     }
 
-    /// The stream was `loaded`, and is `new` now.
-    pub fn change_stream(&mut self, loaded: &Loaded, new: &Stream<'_>) {
-        self.change_entries(loaded, new);
-        let (Some(old), Some(new)) = (loaded.stream.groups(), new.groups()) else {
+    /// The stream was `loaded`, and is `stream` now.
+    pub fn change_stream(&mut self, loaded: &Loaded, stream: &Stream<'_>) {
+        self.change_entries(loaded, stream);
+        self.change_producers(&loaded.stream, stream);
+        let (Some(old), Some(new)) = (loaded.stream.groups(), stream.groups()) else {
             return self.give_up();
         };
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
@@ -47,7 +49,7 @@ impl Description<'_> {
                 let command = command.arg(group.last_id.to_string()).arg("ENTRIESREAD");
                 self.add(command.arg(read.unwrap_or(-1).to_string()));
             }
-            self.change_group(name, old.unwrap_or(&Group::default()), group);
+            self.change_group(name, old.unwrap_or(&Group::default()), group, stream);
         }
     }
 
@@ -92,23 +94,48 @@ impl Description<'_> {
         }
     }
 
+    fn change_producers(&mut self, old: &Stream<'_>, stream: &Stream<'_>) {
+        let Some(new) = &stream.producers else { return };
+        let unused = Producers::default();
+        let old = old.producers.as_deref().unwrap_or(&unused);
+        if new.retention != old.retention {
+            let set = self.begin("XCFGSET").arg("IDMP-DURATION").number(new.retention.seconds);
+            self.add(set.arg("IDMP-MAXSIZE").number(new.retention.max_size));
+        }
+        for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
+            // The command has trimmed its own entry, and `XIDMPRECORD` needs it.
+            if stream.entry(*id).is_none() {
+                return self.give_up();
+            }
+            let record = self.begin("XIDMPRECORD").arg(&message.producer).arg(&message.name);
+            self.add(record.arg(id.to_string()));
+        }
+    }
+
     /// Describes the consumers and the pending entries of a group.
-    fn change_group(&mut self, name: &[u8], old: &Group, new: &Group) {
-        for consumer in new.consumers.iter().filter(|it| old.find(&it.name).is_err()) {
+    fn change_group(&mut self, name: &[u8], old: &Group, new: &Group, stream: &Stream<'_>) {
+        for consumer in
+            new.consumers.iter().filter(|it| !it.is_holder() && old.find(&it.name).is_err())
+        {
             self.add(self.begin_group("CREATECONSUMER", name).arg(&consumer.name));
         }
-        for id in new.pending.keys() {
+        let changed = new.pending.iter().filter(|(id, _)| delivery(new, id) != delivery(old, id));
+        let mut changed: Vec<_> = changed.collect();
+        // A replica numbers the releases itself.
+        changed.sort_by_key(|(_, pending)| pending.delivered_at);
+        for (id, pending) in changed {
+            let (owner, at) = (new.owner(pending), pending.delivered_at.max(0).unsigned_abs());
+            // For a deleted entry, `XCLAIM` of Redis is an acknowledgement.
+            if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
+                self.give_up();
+            }
             if self.has_given_up() {
                 return;
             }
-            let now = delivery(new, id);
-            let Some((consumer, at, count)) = now.filter(|_| now != delivery(old, id)) else {
-                continue;
-            };
-            let at = records::time_of_day(self.store, UnixMillis(at.max(0).unsigned_abs()));
-            let claim = self.begin("XCLAIM").arg(name).arg(consumer).arg("0").arg(id.to_string());
-            let claim = claim.arg("TIME").number(at).arg("RETRYCOUNT").arg(count.to_string());
-            self.add(claim.arg("FORCE").arg("JUSTID"));
+            let at = owner.map_or(at, |_| records::time_of_day(self.store, UnixMillis(at)));
+            let claim = self.begin("XCLAIM").arg(name).arg(owner.unwrap_or_default()).arg("0");
+            let claim = claim.arg(id.to_string()).arg("TIME").number(at).arg("RETRYCOUNT");
+            self.add(claim.arg(pending.deliveries.to_string()).arg("FORCE").arg("JUSTID"));
         }
         let acknowledged = old.pending.keys().filter(|id| !new.pending.contains_key(id));
         self.add_with(self.begin("XACK").arg(name), acknowledged.map(StreamId::to_string));

@@ -160,7 +160,8 @@ impl Claimant {
             group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
         }
         let Some(pending) = group.pending.get_mut(&id) else { return Attempt::Unchanged };
-        if !is_new && !is_idle(pending.delivered_at, claim.min_idle, self.now) {
+        let is_released = group.consumers[pending.consumer].is_holder();
+        if !is_new && !is_released && !is_idle(pending.delivered_at, claim.min_idle, self.now) {
             return Attempt::Unchanged;
         }
         let counted = pending.deliveries.saturating_add(i64::from(claim.is_delivery));

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use aryavarth_values::elements::{CollectionId, Element, Part};
 use aryavarth_values::list::End;
 use aryavarth_values::stream::{
-    ElementKey, GROUP_KEYS, Group, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, PendingElement,
-    PendingList, StreamId,
+    ElementKey, GROUP_KEYS, Group, HOLDER, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME,
+    PendingElement, PendingList, StreamId,
 };
 
 use super::open::{Large, OpenStream};
@@ -80,6 +80,7 @@ impl OpenStream {
 
     /// Counts the consumers and pending entries of a loaded group without loading them.
     pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+        self.load_consumer(cx, group, HOLDER)?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let mut elements = Elements::of_stream(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {

@@ -3,6 +3,7 @@
 use aryavarth_values::list::End;
 use aryavarth_values::stream::StreamId;
 
+use super::producers::count_messages;
 use super::{OpenStream, PendingRange};
 use crate::Context;
 use crate::error::CommandResult;
@@ -66,6 +67,8 @@ pub enum Needed<'n> {
     FirstPending(usize),
     /// All groups, with their pending entries that have these ids.
     References(&'n [StreamId]),
+    /// The numbers of idempotent producers and their messages at this time of day.
+    MessageTotals(u64),
 }
 
 impl OpenStream {
@@ -79,6 +82,7 @@ impl OpenStream {
             Needed::Range(range) => self.load_range(cx, range),
             Needed::RadixTree => self.load_first(cx, SAMPLE),
             Needed::Group(group) => self.load_group(cx, group),
+            Needed::MessageTotals(now) => count_messages(self, cx, now),
             Needed::Groups => self.load_groups(cx),
             Needed::GroupTotals => self.each_group(cx, OpenStream::count_group),
             Needed::Consumer(group, name) => self.load_consumer(cx, group, name),

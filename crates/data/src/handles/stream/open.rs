@@ -191,7 +191,7 @@ impl OpenStream {
                 cx.note_change(key, id, event);
                 return Ok(());
             }
-            // The name of a group is too long for the key of an element.
+            // A name is too long for the key of an element.
             let all = Elements::of_stream(cx, id).between(Part::Stream, &[], None)?;
             all.into_iter().try_for_each(|element| self.insert(element))?;
         }

@@ -1,6 +1,6 @@
 //! Which pending entries of a group a command needs.
 
-use aryavarth_values::stream::StreamId;
+use aryavarth_values::stream::{HOLDER, StreamId};
 
 /// Selects pending entries of a group: up to `count` that meet all conditions.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl PendingRange<'_> {
     pub fn contains(&self, consumer: &[u8], delivered_at: i64) -> bool {
         self.consumer.is_none_or(|name| name == consumer)
             && self.except != Some(consumer)
-            && is_idle(delivered_at, self.min_idle, self.now)
+            && (consumer == HOLDER || is_idle(delivered_at, self.min_idle, self.now))
     }
 }
 

@@ -10,7 +10,7 @@ const MAX_COUNT: i64 = 1000;
 const MAX_BYTES: i64 = 64 << 10;
 
 /// In a form, `_` is any word. `count` is the size of a page. `last` and `end` are the last
-/// element and the last byte of a range whose start is the word before.
+/// element and the last byte of a range whose start is the word before. `A|B` is either word.
 const READS: &[&str] = &[
     "SCAN _ MATCH _ COUNT count",
     "SCAN _ MATCH _ COUNT count TYPE _",
@@ -29,6 +29,16 @@ const READS: &[&str] = &[
     "XINFO CONSUMERS _ _",
     "XPENDING _ _ _ + count",
     "XPENDING _ _ _ + count _",
+    "HGET _ _",
+    "JSON.DEBUG MEMORY _",
+    "JSON.GET _ _",
+    "INFO search",
+    "FT._LIST",
+    "FT.INFO _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ PARAMS 2 _ _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ SORTBY _ ASC|DESC",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ SORTBY _ ASC|DESC PARAMS 2 _ _",
 ];
 
 const WRITES: &[&str] = &[
@@ -47,6 +57,7 @@ const WRITES: &[&str] = &[
     "ZREM _ _",
     "XADD _ * _ _",
     "XDEL _ _",
+    "JSON.SET _ $ _ NX|XX",
     "MULTI",
     "EXEC",
 ];
@@ -90,6 +101,6 @@ fn has_form<W: AsRef<[u8]>>(words: &[W], form: &str) -> bool {
             "count" => number(at).is_some_and(|count| count <= MAX_COUNT),
             "last" => ends_range(at, MAX_COUNT),
             "end" => ends_range(at, MAX_BYTES),
-            literal => literal.as_bytes() == words[at].as_ref(),
+            literals => literals.split('|').any(|it| it.as_bytes() == words[at].as_ref()),
         })
 }

@@ -13,9 +13,9 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files! {
     "activity.js" "api.js" "backups.js" "bytes.js" "chart.js" "cluster.js" "console.css"
-    "deletion.js" "dom.js" "elements.js" "events.js" "format.js" "groups.js" "history.js" "icon.svg"
-    "json.js" "key.js" "keys.js" "largest.js" "login.js" "main.js" "overview.js" "prompt.js"
-    "scan.js" "tree.js" "types.js"
+    "deletion.js" "document.js" "dom.js" "elements.js" "events.js" "format.js" "groups.js"
+    "history.js" "icon.svg" "indexes.js" "json.js" "key.js" "keys.js" "largest.js" "login.js"
+    "main.js" "overview.js" "prompt.js" "query.js" "scan.js" "tree.js" "types.js" "vectors.js"
 };
 
 pub async fn index() -> Html<&'static str> {

@@ -72,7 +72,7 @@ pub fn to_bytes(value: &Value) -> Result<Vec<u8>, Refusal> {
 pub fn from_reply(reply: &aryavarth_resp::Value) -> Value {
     match reply {
         aryavarth_resp::Value::Error(error) => json!({ "error": error.to_string() }),
-        aryavarth_resp::Value::Simple(text) => json!(text),
+        aryavarth_resp::Value::Simple(text) => from_bytes(text.as_bytes()),
         aryavarth_resp::Value::Integer(number) => json!(number),
         aryavarth_resp::Value::Array(elements) => elements.iter().map(from_reply).collect(),
         other => other.bytes().map_or(Value::Null, from_bytes),

@@ -40,8 +40,9 @@ const WAITS: &str = "The prompt runs no command that waits: an element could be 
 const LISTENS: &str = "The prompt cannot receive messages. Use a client.";
 const HAS_STATE: &str = "Each line has a connection of its own, so the prompt runs no transaction \
     and no command about its connection. Use a client.";
-const ADMINISTERS: &str = "The prompt runs only commands on named keys, and reports such as INFO. \
-    For scripts, messages and administration, use a client.";
+const ADMINISTERS: &str = "The prompt runs only commands on named keys and indexes, and reports \
+    such as INFO. For scripts, messages and administration, use a client.";
+const DROPS_KEYS: &str = "The prompt drops an index only with FT.DROPINDEX, and without its keys.";
 
 pub async fn run(
     State(console): State<Arc<Console>>,
@@ -64,10 +65,10 @@ pub async fn run(
     access.check(effect)?;
     let (login, command) = (Some((login, database)), Command::from_iter(&words));
     let replies = connection::exchange(&server, &browser, login, &[command], effect).await?;
-    Ok(Json(json!({
-        "reply": replies.first().map(typed),
-        "is_of_node": spec.is_about_all_keys && server.data.is_sharded(),
-    })))
+    // A search asks all shards.
+    let is_of_node = spec.is_about_all_keys && !spec.categories.intersects(Categories::SEARCH);
+    let is_of_node = is_of_node && server.data.is_sharded();
+    Ok(Json(json!({ "reply": replies.first().map(typed), "is_of_node": is_of_node })))
 }
 
 fn invalid(reason: &str) -> Refusal {
@@ -95,7 +96,9 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
         Err(ADMINISTERS)
     } else if is_in(Categories::TRANSACTION.with(Categories::CONNECTION)) {
         Err(HAS_STATE)
-    } else if spec.key_specs.is_empty() {
+    } else if name == "ft.drop" || (name == "ft.dropindex" && words.len() > 2) {
+        Err(DROPS_KEYS)
+    } else if spec.key_specs.is_empty() && !is_in(Categories::SEARCH) {
         Err(ADMINISTERS)
     } else if spec.flags.contains(Flags::READONLY) {
         Ok(Effect::Reads)

@@ -102,7 +102,9 @@ const SUBCOMMANDS: &[Command] = &[
                         arg::string("username").token("USER").optional(),
                         arg::string("ip:port").token("ADDR").optional(),
                         arg::string("ip:port").token("LADDR").optional().since("6.2.0"),
-                        arg::string("yes/no").token("SKIPME").optional(),
+                        arg::one_of("skipme", &[arg::token("yes", "YES"), arg::token("no", "NO")])
+                            .token("SKIPME")
+                            .optional(),
                         arg::integer("maxage").token("MAXAGE").optional(),
                     ],
                 )
@@ -115,6 +117,11 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Labels this connection, for CLIENT LIST", "2.6.9", "O(1)")
         .arguments(&[arg::string("connection-name")]),
+    Command::new("client|capa", capabilities)
+        .arity(-3)
+        .flags("noscript loading stale allow_busy")
+        .docs("Accepts the capabilities that a client of Valkey announces", "8.0.0", "O(1)")
+        .arguments(&[arg::string("capability").multiple()]),
     Command::new("client|getname", get_name).arity(2).flags("noscript loading stale").docs(
         "Reads the name that CLIENT SETNAME gave this connection",
         "2.6.9",
@@ -375,6 +382,16 @@ fn set_info(
         let name = if of_library { &mut names.library } else { &mut names.library_version };
         *name = value.to_owned();
     });
+    reply.ok();
+    Ok(())
+}
+
+/// `CLIENT CAPA capability …`: they only permit a server to do more, such as to reply `-REDIRECT`.
+fn capabilities(
+    _: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     reply.ok();
     Ok(())
 }

@@ -11,6 +11,7 @@ use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_indexer::Definition;
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::{glob, integer, rdb};
@@ -164,7 +165,7 @@ fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn libraries(cx: &ServerContext<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
-    cx.server().functions.libraries(&cx.server().data)
+    cx.server().scripting.functions.libraries(&cx.server().data)
 }
 
 /// Changes the libraries on another thread, while the connection waits.
@@ -176,6 +177,7 @@ fn change(
 ) -> CommandResult {
     cx.offload(reply, move |server, reply| {
         server
+            .scripting
             .functions
             .change(&server.data, &server.primary, |libraries| change(server, libraries))?;
         match name {
@@ -236,7 +238,7 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let clear = |_: &Server, libraries: &mut Libraries| {
-        *libraries = Libraries::default();
+        libraries.clear();
         Ok::<_, CommandError>(())
     };
     change(cx, reply, clear, None)
@@ -306,13 +308,19 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     }
     let longest = cx.server().config.hot().max_value_length();
     let codes = rdb::decode_functions(&args[2], longest).map_err(CommandError::because)?;
+    // Backups and the stream for replicas have all indexes in the payload. A client means only functions.
+    let has_all_indexes = cx.session.sender.is_trusted();
     let add = move |server: &Server, libraries: &mut Libraries| {
-        if flushes {
-            *libraries = Libraries::default();
+        match (flushes, has_all_indexes) {
+            (true, true) => *libraries = Libraries::default(),
+            (true, false) => libraries.clear(),
+            (false, _) => {}
         }
         for code in &codes {
             let library = Library::new(code).map_err(CommandError::because)?;
-            let replaces = replaces || is_repeated(&server.data, libraries, code);
+            let replaces = replaces
+                || flushes && Definition::is_library(code)
+                || is_repeated(&server.data, libraries, code);
             if !replaces && libraries.has(library.name()) {
                 let name = library.name();
                 return Err(CommandError::because(format!("Library {name} already exists")));

@@ -93,7 +93,11 @@ fn is_password_outdated(server: &Server) -> bool {
 }
 
 /// `CONFIG SET parameter value [parameter value …]`
-fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(crate) fn set(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }

@@ -86,8 +86,18 @@ fn flush(
         return Ok(());
     }
     let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
+    // A source or a backup has the definitions of its indexes as commands of their own.
+    let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender.is_trusted();
     cx.offload_ok(reply, move |server| {
         crate::databases::flush::remove(server, &databases)?;
+        let functions = &server.scripting.functions;
+        if drops_indexes && functions.libraries(&server.data).is_ok_and(|it| !it.indexes.is_empty())
+        {
+            functions.change(&server.data, &server.primary, |libraries| {
+                libraries.indexes.clear();
+                Ok(())
+            })?;
+        }
         if is_all {
             crate::rdb_files::schedule::after_flush(server);
         }

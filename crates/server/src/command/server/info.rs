@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  # Server
-//!  redis_version:7.4.0        name:value, with the names of Redis where the meaning is the same,
+//!  redis_version:8.0.0        name:value, with the names of Redis where the meaning is the same,
 //!  aryavarth_version:0.1.0    and names with our own prefix elsewhere
 //! ```
 
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use aryavarth_acl::spec::arg;
 use aryavarth_data::error::{CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
+use aryavarth_indexer::Status;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::BatchError;
 
@@ -128,10 +129,34 @@ const fn section(name: &'static str, shown: Shown, write: fn(&mut Page, &Server)
     Section { name, shown, write }
 }
 
+fn modules(page: &mut Page, _: &Server) {
+    page.heading("Modules");
+    for name in crate::version::MODULES {
+        let version = crate::version::MODULE_VERSION;
+        page.line("module", format_args!("name={name},ver={version},api=1,filters=0"));
+    }
+}
+
+fn search(page: &mut Page, server: &Server) {
+    let libraries = server.scripting.functions.libraries(&server.data).unwrap_or_default();
+    page.heading("Search");
+    page.line("search_number_of_indexes", libraries.indexes.len());
+    page.line("search_used_memory_indexes", server.search.memory());
+    page.line("search_cursors", server.search.cursors.count());
+    for (number, definition) in libraries.indexes.values().enumerate() {
+        let status = server.search.find(definition).map(|index| index.status());
+        let Status { memory, percent, pending, is_too_large } = status.unwrap_or_default();
+        let name = definition.name.escape_ascii().to_string().replace([',', '='], "_");
+        let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
+        let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
+        page.line(&format!("search_index{number}"), facts);
+    }
+}
+
 /// The section about the databases.
 const KEYSPACE: &str = "keyspace";
 
-const SECTIONS: [Section; 13] = [
+const SECTIONS: [Section; 14] = [
     section("server", Shown::ByDefault, process::server),
     section("clients", Shown::ByDefault, process::clients),
     section("memory", Shown::ByDefault, process::memory),
@@ -139,7 +164,8 @@ const SECTIONS: [Section; 13] = [
     section("stats", Shown::ByDefault, commands::stats),
     section("replication", Shown::ByDefault, store::replication),
     section("cpu", Shown::ByDefault, process::cpu),
-    section("modules", Shown::ByDefault, |page, _| page.heading("Modules")),
+    section("modules", Shown::ByDefault, modules),
+    section("search", Shown::ByDefault, search),
     section("commandstats", Shown::WithAll, commands::command_stats),
     section("errorstats", Shown::ByDefault, commands::error_stats),
     section("latencystats", Shown::WithAll, commands::latency_stats),

@@ -1,4 +1,4 @@
-//! `MODULE`: the server has no modules, and cannot load any.
+//! `MODULE`: the server names the modules whose commands are built in, and cannot load any.
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::help;
@@ -7,6 +7,7 @@ use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
 use crate::run::ServerContext;
+use crate::version::{MODULE_VERSION, MODULES};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMANDS).docs(
     "Answers questions about modules, which this server cannot load",
@@ -53,7 +54,14 @@ const MODULE_ARGUMENTS: Argument = arg::string("arg").optional().multiple();
 
 /// `MODULE LIST`
 fn list(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.array(0);
+    reply.array(MODULES.len());
+    for name in MODULES {
+        reply.map(4);
+        reply.field("name").bulk(name.as_bytes());
+        reply.field("ver").integer(MODULE_VERSION);
+        reply.field("path").bulk(b"");
+        reply.field("args").array(0);
+    }
     Ok(())
 }
 

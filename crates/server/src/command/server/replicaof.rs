@@ -22,15 +22,23 @@ pub(crate) const COMMANDS: &[Command] = &[
             "5.0.0",
             "O(1); the data is copied in the background",
         )
-        .arguments(&[arg::string("host"), arg::integer("port")]),
+        .arguments(&[SOURCE]),
     Command::new("slaveof", replica_of)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
         .docs("The older name of REPLICAOF", "1.0.0", "O(1); the data is copied in the background")
         .deprecated("5.0.0", "`REPLICAOF`")
-        .arguments(&[arg::string("host"), arg::integer("port")]),
+        .arguments(&[SOURCE]),
 ];
+
+const SOURCE: arg::Argument = arg::one_of(
+    "source",
+    &[
+        arg::block("host-port", &[arg::string("host"), arg::integer("port")]),
+        arg::block("no-one", &[arg::token("no", "NO"), arg::token("one", "ONE")]),
+    ],
+);
 
 /// `REPLICAOF host port`, `REPLICAOF NO ONE` or `REPLICAOF KEEP DATA`
 fn replica_of(

@@ -50,21 +50,11 @@ impl<'s> Leaders<'s> {
     pub fn send_to_each(&self, command: &Command, database: Database) -> io::Result<()> {
         let (mut done, mut deadline) = (Vec::new(), clock::monotonic() + TIMEOUT);
         loop {
-            let (view, map) = (self.cluster.views.newest(), self.cluster.shards.slots().map());
-            let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
-            let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
-            for shard in ShardSlots::all(map).filter(|it| !done.contains(it)) {
-                by_leader.entry(view.leaders.get(&shard.shard)).or_default().push(shard);
-            }
-            if by_leader.is_empty() {
+            let replies = self.ask_others(command, database, &done, Harm::Twice)?;
+            if replies.is_empty() {
                 return Ok(());
             }
-            let requests = by_leader.values().map(|shards| {
-                let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
-                let requests = ForwardedRequests::of_node(database, Harm::Twice, request.packed());
-                forward_waiting(Arc::clone(self.server), shards[0].shard, requests)
-            });
-            for (shards, reply) in by_leader.values().zip(self.ask(requests)?) {
+            for (shards, reply) in replies {
                 match first_error(&reply) {
                     Some(why) => self.pause(deadline, why)?,
                     None => {
@@ -74,6 +64,38 @@ impl<'s> Leaders<'s> {
                 }
             }
         }
+    }
+
+    /// Sends a read to each leader once, as [`send_to_each`](Leaders::send_to_each) does. Returns their replies.
+    pub fn ask_each_once(&self, command: &Command, database: Database) -> io::Result<Vec<Value>> {
+        let replies = self.ask_others(command, database, &[], Harm::None)?;
+        Ok(replies.into_iter().map(|(_, reply)| reply).collect())
+    }
+
+    /// Asks the leaders of the shards that are not `done`. Returns the shards of each, with its reply.
+    fn ask_others(
+        &self,
+        command: &Command,
+        database: Database,
+        done: &[ShardSlots],
+        harm: Harm,
+    ) -> io::Result<Vec<(Vec<ShardSlots>, Value)>> {
+        let (view, map) = (self.cluster.views.newest(), self.cluster.shards.slots().map());
+        let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
+        let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
+        for shard in ShardSlots::all(map).filter(|it| !done.contains(it)) {
+            by_leader.entry(view.leaders.get(&shard.shard)).or_default().push(shard);
+        }
+        if by_leader.is_empty() {
+            return Ok(Vec::new());
+        }
+        let requests = by_leader.values().map(|shards| {
+            let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
+            let requests = ForwardedRequests::of_node(database, harm, request.packed());
+            forward_waiting(Arc::clone(self.server), shards[0].shard, requests)
+        });
+        let replies = self.ask(requests)?;
+        Ok(by_leader.into_values().zip(replies).collect())
     }
 
     /// Sends all requests at once, and returns their replies in order.

@@ -120,11 +120,9 @@ fn send(
         let piece = server.primary.feed.read(client.id, TICK).map_err(io::Error::other)?;
         // After the read: in a later term, the replica would lack the writes of another leader before this piece.
         check_term()?;
-        if scanner.finds_module(&piece)
-            && !modules::are_accepted(&server.data.config.current(), announced)
-        {
+        let offered = modules::Features::of_replica(&server.data.config.current(), announced);
+        if let Some(why) = scanner.scan(&piece).refusal(offered) {
             // The replica must not resume. It learns the reason when it asks for a snapshot.
-            let why = "a replica may lack a module: see `replicas-have-modules`";
             server.primary.feed.restart(why);
             return Err(io::Error::other(why));
         }

@@ -1,18 +1,19 @@
-//! Finds values of module types in the stream for a replica.
+//! Finds values of module types, and idempotent producers, in the stream for a replica.
 //!
 //! A Redis without the module would only log that a command is unknown, and go on without the key. It does
-//! not announce its modules, so the operator must: `replicas-have-modules`.
+//! not announce its modules, so the operator must: `replicas-have-modules`. Nor does it announce its
+//! release, and producers need `replica-format redis-8.6`.
 
 use std::io::{self, Write};
 
 use aryavarth_connections::session::Announced;
-use aryavarth_settings::{Config, Switch};
+use aryavarth_settings::{Config, ReplicaFormat, Switch};
 use aryavarth_values::{integer, rdb};
 
 /// Number of bytes that are kept of the start of a word or a line.
 const KEPT: usize = 32;
 /// The place of the payload in `RESTORE`.
-const PAYLOAD: usize = 3;
+pub(super) const PAYLOAD: usize = 3;
 
 /// Whether a replica may get values of module types. A file may always have them: a Redis without the
 /// module refuses to load it.
@@ -20,6 +21,35 @@ pub(super) fn are_accepted(config: &Config, announced: Announced) -> bool {
     announced.has_module_types
         || announced.only_snapshot
         || config.replicas_have_modules == Switch::Yes
+}
+
+/// Whether this command needs idempotent producers.
+pub(super) fn is_about_producers(name: &[u8]) -> bool {
+    matches!(name, b"XIDMPRECORD" | b"XCFGSET")
+}
+
+/// What not every replica can keep.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Features {
+    pub modules: bool,
+    pub producers: bool,
+}
+
+impl Features {
+    pub fn of_replica(config: &Config, announced: Announced) -> Features {
+        let is_chosen = config.replica_format == ReplicaFormat::Redis8_6;
+        let producers = announced.has_module_types || announced.only_snapshot || is_chosen;
+        Features { modules: are_accepted(config, announced), producers }
+    }
+
+    /// Why a replica with the features `offered` must not get these.
+    pub fn refusal(self, offered: Features) -> Option<&'static str> {
+        if self.modules && !offered.modules {
+            return Some("a replica may lack a module: see `replicas-have-modules`");
+        }
+        (self.producers && !offered.producers)
+            .then_some("a replica may lose idempotent producers: see `replica-format`")
+    }
 }
 
 /// Reads commands in pieces, which may end anywhere.
@@ -35,9 +65,9 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    /// Whether the piece completes the name of a module's command, or the payload of a module type.
-    pub fn finds_module(&mut self, mut piece: &[u8]) -> bool {
-        let mut is_found = false;
+    /// The features of the names and payloads that the piece completes.
+    pub fn scan(&mut self, mut piece: &[u8]) -> Features {
+        let mut found = Features::default();
         while !piece.is_empty() {
             let length = match self.left {
                 0 => piece.iter().position(|byte| *byte == b'\n').map_or(piece.len(), |at| at + 1),
@@ -48,12 +78,14 @@ impl Scanner {
             piece = rest;
             if self.left > 0 {
                 self.left -= length;
-                is_found |= self.left == 0 && self.end_word();
+                if self.left == 0 {
+                    self.end_word(&mut found);
+                }
             } else if part.ends_with(b"\n") {
                 self.end_line();
             }
         }
-        is_found
+        found
     }
 
     fn end_line(&mut self) {
@@ -65,31 +97,31 @@ impl Scanner {
         self.start.clear();
     }
 
-    fn end_word(&mut self) -> bool {
-        let is_found = match self.place {
-            0 => {
-                self.is_restore = self.start == b"RESTORE\r\n";
-                self.start.contains(&b'.')
-            }
-            place => place == PAYLOAD && self.is_restore && rdb::is_of_module(&self.start),
-        };
+    fn end_word(&mut self, found: &mut Features) {
+        if self.place == 0 {
+            self.is_restore = self.start == b"RESTORE\r\n";
+            found.modules |= self.start.contains(&b'.');
+            found.producers |= is_about_producers(self.start.trim_ascii_end());
+        } else if self.place == PAYLOAD && self.is_restore {
+            found.modules |= rdb::is_of_module(&self.start);
+            found.producers |= rdb::has_producers(&self.start);
+        }
         self.place += 1;
         self.start.clear();
-        is_found
     }
 }
 
-/// Passes commands on to `to`, and fails at the first one that `scanner` finds.
+/// Passes commands on to `to`, and fails at the first one that needs more than is `offered`.
 pub(super) struct Checked<W> {
-    /// `None` if the replica may get values of module types.
-    pub scanner: Option<Scanner>,
+    pub scanner: Scanner,
+    pub offered: Features,
     pub to: W,
 }
 
 impl<W: Write> Write for Checked<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.scanner.as_mut().is_some_and(|scanner| scanner.finds_module(bytes)) {
-            return Err(io::Error::other("it may lack a module: see `replicas-have-modules`"));
+        if let Some(why) = self.scanner.scan(bytes).refusal(self.offered) {
+            return Err(io::Error::other(why));
         }
         self.to.write_all(bytes).map(|()| bytes.len())
     }
@@ -114,7 +146,7 @@ mod tests {
             let stream = [others.map(pack).concat(), pack(last)].concat();
             for length in 1..=stream.len() {
                 let mut scanner = Scanner::default();
-                let is_found = stream.chunks(length).any(|piece| scanner.finds_module(piece));
+                let is_found = stream.chunks(length).any(|piece| scanner.scan(piece).modules);
                 assert_eq!(is_found, expected, "{last:?} in pieces of {length}");
             }
         }

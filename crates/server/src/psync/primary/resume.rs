@@ -14,7 +14,7 @@ use aryavarth_write_path::{Note, Signal};
 
 use super::Request;
 use super::feed::Phase;
-use super::modules::{self, Checked, Scanner};
+use super::modules::{Checked, Features, Scanner};
 use super::snapshot::Counter;
 use crate::rdb_files::Pieces;
 use crate::server::Server;
@@ -42,9 +42,9 @@ pub(super) fn resume(
     };
     let keeps_deadlines =
         announced.format.is_some() || server.config.current().replica_format != ReplicaFormat::Auto;
-    let has_modules = modules::are_accepted(&server.config.current(), announced);
-    let scanner = (!has_modules).then(Scanner::default);
-    match stream.replay(id, offset..end, &mut Checked { scanner, to: Counter::new(to) }) {
+    let offered = Features::of_replica(&server.config.current(), announced);
+    let mut checked = Checked { scanner: Scanner::default(), offered, to: Counter::new(to) };
+    match stream.replay(id, offset..end, &mut checked) {
         Ok(replayed) if replayed.has_field_deadlines && !keeps_deadlines => return Ok(None),
         Ok(_) => {}
         Err(why) => {
@@ -88,7 +88,7 @@ fn join_stream(server: &Server) -> io::Result<()> {
         }
         if let Some(cursor) = stream.cursor()? {
             feed.join(cursor);
-            server.functions.describe_again(&server.data, &server.primary);
+            server.scripting.functions.describe_again(&server.data, &server.primary);
         }
         Ok(())
     };

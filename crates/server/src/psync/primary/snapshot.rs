@@ -32,7 +32,8 @@ pub(super) fn format(
     to: &mut Pieces<'_>,
 ) -> io::Result<Format> {
     let (config, mut heartbeat) = (data.config.current(), Counter::new(to));
-    let Survey { field_deadlines: count, module_values } = dump.survey(|| heartbeat.beat())?;
+    let Survey { field_deadlines: count, module_values, producers } =
+        dump.survey(|| heartbeat.beat())?;
     if module_values > 0 && !modules::are_accepted(&config, announced) {
         let text = format!(
             "the replica may lose values of module types such as Bloom filters (count: {module_values}). If it \
@@ -43,9 +44,22 @@ pub(super) fn format(
     let newest = match config.replica_format {
         ReplicaFormat::Redis6 => return Ok(Format::Redis6),
         ReplicaFormat::Redis7 => return Ok(Format::Redis7),
-        ReplicaFormat::Redis7_4 => announced.format.or(Some(Format::Redis7_4)),
+        ReplicaFormat::Redis7_4 | ReplicaFormat::Redis8_6 => {
+            announced.format.or(Some(Format::Redis7_4))
+        }
         ReplicaFormat::Auto => announced.format,
     };
+    if producers > 0 {
+        if modules::Features::of_replica(&config, announced).producers {
+            return Ok(Format::Redis8_6);
+        }
+        let text = format!(
+            "the replica may lose idempotent producers (streams: {producers}). On the primary, set \
+             `replica-format redis-8.6` if all replicas are Redis 8.6 or later, or `replica-format redis-7` to \
+             accept the loss"
+        );
+        return refuse(data, text, to);
+    }
     if let Some(format) = if count == 0 { Some(Format::Redis7) } else { newest } {
         return Ok(format);
     }

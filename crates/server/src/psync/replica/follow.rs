@@ -16,6 +16,7 @@ use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::RdbError;
 
 use super::expiry::Pace;
+use super::indexes::Flushes;
 use super::link::{Answer, Beat, Conversation, Input, Link};
 use super::round::Round;
 use super::{LinkState, Master, cluster_mark, snapshot};
@@ -86,6 +87,7 @@ struct Position<'r> {
     offset: u64,
     /// Has the selected database.
     applier: Applier<'r>,
+    flushes: Flushes,
 }
 
 /// Follows one master.
@@ -192,8 +194,8 @@ impl<'r> Follower<'r> {
             }
             Answer::Snapshot { id, offset } => {
                 self.position = None;
-                let applier = self.load(&mut input)?;
-                self.position = Some(Position { id, offset, applier });
+                let (applier, flushes) = self.load(&mut input)?;
+                self.position = Some(Position { id, offset, applier, flushes });
             }
             Answer::Rest { id } => {
                 let Some(position) = &mut self.position else {
@@ -214,7 +216,7 @@ impl<'r> Follower<'r> {
     }
 
     /// Receives the snapshot, and then replaces the data by it.
-    fn load(&mut self, input: &mut Input) -> Result<Applier<'r>, Failure> {
+    fn load(&mut self, input: &mut Input) -> Result<(Applier<'r>, Flushes), Failure> {
         let (server, master) = (self.round.server, self.master);
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
@@ -223,13 +225,14 @@ impl<'r> Follower<'r> {
         input.get_mut().set_beat(Beat::Line);
         self.has_had_snapshot = true;
         let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_beat())?;
-        let database = snapshot::stage(server, &staging, (input, length))?;
+        let (database, flushes) =
+            snapshot::stage(server, &staging, &master.address(), (input, length))?;
         // The replacement goes on if the master has left.
         self.round.end_snapshot(master, || _ = input.get_mut().send_beat())?;
         let duty = AsReplica { server, master, term: self.round.following.term };
         let mut applier = replay::applier(server, Database::FIRST, duty)?;
         applier.add(&cmd("SELECT").number(database), 0);
-        Ok(applier)
+        Ok((applier, flushes))
     }
 
     /// Applies the commands of the master.
@@ -256,7 +259,7 @@ impl<'r> Follower<'r> {
 
 /// Checks the commands that one of several masters has sent, from `start` of `batch` on. Returns their number.
 ///
-/// Each master has the same functions, so only those of the first one are kept.
+/// Each master has the same functions and indexes, so only those of the first one are kept.
 fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
     let (mut kept, mut count, mut outdated) = (Vec::new(), 0, None);
     aryavarth_write_path::Commands::each(&batch[start..], |words, packed| {
@@ -265,7 +268,7 @@ fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result
         } else if words.is(0, "RESTORE-ASKING") {
             // The removal at the old master could arrive later.
             outdated = Some("slots of its cluster are moving");
-        } else if master == 0 || !words.is(0, "FUNCTION") {
+        } else if master == 0 || !(words.is(0, "FUNCTION") || words[0].starts_with(b"FT.")) {
             kept.extend_from_slice(packed);
             count += 1;
         }
@@ -295,7 +298,7 @@ impl Stream<'_, '_> {
                 self.flush(1)?;
             }
             let (offset, commands) = (self.commands.offset(), &mut self.commands);
-            let mut is_asked = false;
+            let (mut is_asked, mut kept_indexes) = (false, None);
             self.position.applier.add_packed(offset, |batch| {
                 let start = batch.len();
                 let count = commands.read(batch)?;
@@ -305,6 +308,7 @@ impl Stream<'_, '_> {
                     batch.truncate(start);
                     return Ok(0);
                 }
+                kept_indexes = self.position.flushes.find(&batch[start..]);
                 match self.number_in_cluster {
                     Some(number) => filter_of_cluster(batch, start, number),
                     None => Ok(count),
@@ -313,6 +317,10 @@ impl Stream<'_, '_> {
             if self.commands.offset() == offset {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
+            if let Some(kept) = kept_indexes {
+                self.flush(0)?;
+                self.drop_indexes_but(&kept)?;
+            }
             self.position.offset = self.commands.offset();
             if is_asked {
                 // `WAIT` at the source counts this server only when its writes are durable here.
@@ -320,6 +328,15 @@ impl Stream<'_, '_> {
                 self.commands.source().get_mut().send_beat()?;
             }
         }
+    }
+
+    fn drop_indexes_but(&self, kept: &[Vec<u8>]) -> Result<(), Failure> {
+        let Server { scripting, data, primary, .. } = self.server;
+        let dropped = scripting.functions.change(data, primary, |libraries| {
+            libraries.indexes.retain(|name, _| kept.contains(name));
+            Ok(())
+        });
+        dropped.map_err(|error| Failure::Differs(format!("its indexes were not dropped: {error}")))
     }
 
     /// Sends the batch, and waits until at most `in_flight` batches are not applied.

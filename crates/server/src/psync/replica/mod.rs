@@ -17,6 +17,7 @@ mod expiry;
 mod follow;
 #[cfg(feature = "simulation")]
 pub(crate) mod fuzzing;
+mod indexes;
 mod link;
 mod round;
 pub(crate) mod sentinels;

@@ -7,24 +7,28 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_client::RdbLength;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::CommandError;
+use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
-use aryavarth_values::rdb::{Item, RdbReader};
+use aryavarth_values::rdb::{Item, RdbReader, Unsupported};
 
+use super::Source;
 use super::follow::{Failure, check, check_flush};
+use super::indexes::{self, Flushes};
 use super::link::{Conversation, Input};
 use crate::rdb_files::{Refused, command_for, memory_for_input};
 use crate::replacement::Loader;
 use crate::server::Server;
 
-/// Stages a snapshot. Returns the database in which the master's stream continues.
+/// Stages a snapshot. Returns the database in which the master's stream continues, and what its flushes do.
 ///
 /// # Errors
 /// If it is incomplete, or has something that this server cannot keep.
 pub(super) fn stage(
     server: &Arc<Server>,
     staging: &Staging,
+    master: &Source,
     (input, length): (&mut Input, RdbLength),
-) -> Result<u64, Failure> {
+) -> Result<(u64, Flushes), Failure> {
     if let RdbLength::Bytes(bytes) = length {
         server.loading.add_total(bytes);
     }
@@ -33,8 +37,21 @@ pub(super) fn stage(
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
     let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
     let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()), 0);
+    let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
     while let Some(item) = snapshot.read()? {
         let offset = snapshot.offset();
+        if matches!(item, Item::Unsupported(Unsupported::SearchIndexes(_)))
+            && let Some(words) = snapshot.search_words()
+        {
+            flushes.has_search = true;
+            for definition in indexes::ask(master, &server.config.current(), &words)? {
+                match definition {
+                    Ok(definition) => definitions.push(definition),
+                    Err(error) => check(&server.config, &[Refused { offset, error }])?,
+                }
+            }
+            continue;
+        }
         match check_key(&item).and_then(|()| command_for(item)) {
             Ok(command) => loader.add(&command.packed(), offset).map_err(refused)?,
             Err(error) => check(&server.config, &[Refused { offset, error }])?,
@@ -45,10 +62,15 @@ pub(super) fn stage(
             server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
         }
     }
+    // Last, as a Redis that has followed this server may have older definitions among its libraries.
+    for definition in definitions {
+        let load = cmd("FUNCTION").arg("LOAD").arg(definition.to_library());
+        loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;
+    }
     let database = snapshot.stream_database();
     input.snapshot_end(length)?;
     check_flush(&server.config, loader.flush(0))?;
-    Ok(database)
+    Ok((database, flushes))
 }
 
 fn check_key(item: &Item) -> Result<(), String> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::LogContext;
+use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::{clock, reserved};
@@ -12,12 +13,12 @@ use aryavarth_data::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED,
 };
 use aryavarth_data::handles::access::Source;
+use aryavarth_data::write_lock::lock_records;
 use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_topology::Slot;
 use aryavarth_write_path::Note;
 
-use crate::run::detached::lock_records;
 use crate::run::{Entry, Resolver, ServerContext, denial};
 use crate::scripting::running::Running;
 
@@ -216,6 +217,12 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
     /// Whether a command may write a locked key.
     fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+        // A search waits for the lock of its index.
+        if matches!(self.place, Place::Worker { .. })
+            && spec.categories.contains(Categories::SEARCH)
+        {
+            return true;
+        }
         let locks = self.cx.queue().locks();
         let is_locked = |key: &&[u8]| locks.cover(key);
         locks.are_held()

@@ -19,7 +19,7 @@ const RARE: [&str; 6] = [
     "FLUSHALL",
 ];
 /// The first letters of keys. Keys with the same letter mostly have the same type.
-const KINDS: [&str; 10] = ["b", "s", "p", "l", "e", "h", "z", "g", "x", "y"];
+const KINDS: [&str; 11] = ["b", "j", "s", "p", "l", "e", "h", "z", "g", "x", "y"];
 
 type Words = Vec<Vec<u8>>;
 
@@ -107,7 +107,8 @@ fn send(client: &mut Connection, commands: &[Words]) -> Vec<Value> {
 fn comparable(value: Value) -> Value {
     let Value::Array(items) = value else { return value };
     let is_local = |item: &Value| {
-        let names = ["seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes"];
+        let names =
+            ["seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes", "iids-duplicates"];
         names.iter().any(|name| *item == Value::BulkString(name.as_bytes().to_vec()))
     };
     let kept = (0..items.len()).filter(|at| *at == 0 || !is_local(&items[at - 1]));
@@ -152,7 +153,8 @@ fn every_command_that_writes_is_generated() {
     // They are for clusters, or write the same record as `FUNCTION LOAD`.
     let others = ["cluster|repair", "restore-asking", "function|delete", "function|restore"];
     let is_missing = |name: &&String| {
-        !name.split('|').all(|word| words.contains(word)) && !others.contains(&name.as_str())
+        let is_other = others.contains(&name.as_str()) || name.starts_with("ft.");
+        !name.split('|').all(|word| words.contains(word)) && !is_other
     };
     assert!(writes.len() > 100);
     assert_eq!(writes.iter().filter(is_missing).collect::<Vec<_>>(), [""; 0]);

@@ -18,6 +18,7 @@ mod unsupported;
 mod writer;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 
 use self::extent::{N, Part, pass};
@@ -51,6 +52,8 @@ mod opcode {
 
 /// The type of arrays, since Redis 8.8.
 const ARRAY: u8 = 28;
+/// Maximum length of the definitions of search indexes whose words are read, in bytes.
+const MAX_SEARCH_DATA: usize = 16 << 20;
 /// Length of the header in bytes.
 const HEADER: usize = 9;
 /// The first version with a checksum at the end, that of Redis 2.6.
@@ -98,7 +101,7 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Object(Object),
-    /// A value of a type that only Redis has, with its name, such as `array` or `ReJSON-RL`.
+    /// A value of a type that only Redis has, with its name, such as `array` or `TSDB-TYPE`.
     Unsupported(String),
     TooLong,
     /// The value is malformed or empty, but its end is known.
@@ -135,8 +138,8 @@ pub struct RdbReader<R> {
     stream_database: u64,
     /// Number of keys with metadata of modules. They are reported together, at the end.
     keys_with_metadata: u64,
-    /// Number of streams with idempotent producers, and of their ids. They are reported in the same way.
-    producers: (u64, u64),
+    /// What the search module has written, if that was the last data of a module.
+    search_data: Option<Vec<u8>>,
     has_ended: bool,
 }
 
@@ -169,7 +172,7 @@ impl<R: BufRead> RdbReader<R> {
             role: Role::Alone,
             stream_database: 0,
             keys_with_metadata: 0,
-            producers: (0, 0),
+            search_data: None,
             has_ended: false,
         })
     }
@@ -199,6 +202,14 @@ impl<R: BufRead> RdbReader<R> {
     /// of its primary, so it cannot begin with `SELECT`. Known once the first item was read.
     pub fn stream_database(&self) -> u64 {
         self.stream_database
+    }
+
+    /// The names and other words in the [search indexes](Unsupported::SearchIndexes) that were just read. `None`
+    /// if they are too long. Their order and meaning depend on the release.
+    pub fn search_words(&self) -> Option<BTreeSet<Vec<u8>>> {
+        let mut room = MAX_SEARCH_DATA;
+        let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
+        module::words(Reader::charged(self.search_data.as_ref()?, MAX_SEARCH_DATA, &mut take))
     }
 
     /// Number of bytes that were read.
@@ -240,7 +251,10 @@ impl<R: BufRead> RdbReader<R> {
                 opcode::MODULE => {
                     let name = super::module::name(self.input.length()?);
                     pass(&[N, N], &mut self.input)?;
+                    self.input.keep(MAX_SEARCH_DATA);
                     let outline = module::pass(&mut self.input)?;
+                    let kept = self.input.kept().filter(|_| name == unsupported::SEARCH_INDEXES);
+                    self.search_data = kept.map(Vec::from);
                     if outline.has_content {
                         let data = Unsupported::of_module(name, outline.first_number);
                         return Ok(Some(Item::Unsupported(data)));
@@ -270,9 +284,6 @@ impl<R: BufRead> RdbReader<R> {
     fn read_end(&mut self) -> Result<Option<Item>, RdbError> {
         if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
             return Ok(Some(Item::Unsupported(Unsupported::KeyMetadata(keys))));
-        }
-        if let (streams @ 1.., ids) = std::mem::take(&mut self.producers) {
-            return Ok(Some(Item::Unsupported(Unsupported::Producers { streams, ids })));
         }
         self.finish().map(|()| None)
     }
@@ -320,9 +331,6 @@ impl<R: BufRead> RdbReader<R> {
         let object = parse(&mut reader);
         if reader.lacks_memory() {
             return Value::TooLong;
-        }
-        if let Some(ids) = object.as_ref().and_then(Object::producer_ids) {
-            self.producers = (self.producers.0 + 1, self.producers.1 + ids);
         }
         object.map_or(Value::Malformed, Value::Object)
     }

@@ -1,10 +1,12 @@
 //! Finds the end of the data of a module, also if its type is unknown.
 
+use std::collections::BTreeSet;
 use std::io::BufRead;
 
 use super::RdbError;
 use super::input::Input;
 use crate::rdb::module::{DOUBLE, END, FLOAT, SIGNED, STRING, UNSIGNED};
+use crate::rdb::string::Reader;
 
 /// What is known of the data of a module without the module.
 #[derive(Default)]
@@ -13,6 +15,20 @@ pub(super) struct Outline {
     pub first_number: Option<u64>,
     /// Whether a part is not the integer 0. Modules without data write only counts of 0.
     pub has_content: bool,
+}
+
+/// The strings in a value that end with a zero byte, as those of C do, without that byte.
+pub(super) fn words(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u8>>> {
+    let mut words = BTreeSet::new();
+    loop {
+        match reader.length()? {
+            END => return Some(words),
+            SIGNED | UNSIGNED => _ = reader.length()?,
+            FLOAT => _ = reader.take(4)?,
+            DOUBLE => _ = reader.take(8)?,
+            _ => words.extend(reader.string()?.strip_suffix(b"\0").map(Vec::from)),
+        }
+    }
 }
 
 /// Skips a value: each part follows the number of its kind, and a 0 ends the value.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The type with which the search module of Redis writes its indexes, after their number.
-const SEARCH_INDEXES: &str = "ft_index0";
+pub(super) const SEARCH_INDEXES: &str = "ft_index0";
 
 /// Data that a load would lose. The keys can be read without it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,8 +14,6 @@ pub enum Unsupported {
     ModuleData(String),
     /// What modules have attached to this number of keys.
     KeyMetadata(u64),
-    /// The state of idempotent producers. The entries of these streams are not affected.
-    Producers { streams: u64, ids: u64 },
     /// A node of a Valkey cluster was receiving slots.
     SlotImport,
 }
@@ -37,9 +35,6 @@ impl fmt::Display for Unsupported {
             Unsupported::ModuleData(name) => write!(f, "the data of the module type {name}"),
             Unsupported::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
             Unsupported::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),
-            Unsupported::Producers { streams, ids } => {
-                write!(f, "the state of idempotent producers (streams: {streams}, ids: {ids})")
-            }
             Unsupported::SlotImport => {
                 f.write_str("an unfinished import of slots, whose keys may be incomplete")
             }

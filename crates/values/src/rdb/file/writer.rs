@@ -17,6 +17,7 @@ pub struct RdbWriter<W> {
     /// The next part, which is written at once.
     part: Vec<u8>,
     lost_field_deadlines: u64,
+    lost_producers: u64,
 }
 
 impl<W: Write> RdbWriter<W> {
@@ -26,7 +27,8 @@ impl<W: Write> RdbWriter<W> {
     /// Those of `to`.
     pub fn begin(to: W, format: Format, settings: &[(&str, &str)]) -> io::Result<Self> {
         let part = format.header().to_vec();
-        let mut writer = RdbWriter { to, format, checksum: 0, part, lost_field_deadlines: 0 };
+        let mut writer =
+            RdbWriter { to, format, checksum: 0, part, lost_field_deadlines: 0, lost_producers: 0 };
         for (name, value) in settings {
             writer.part.push(opcode::SETTING);
             write_string(&mut writer.part, name.as_bytes());
@@ -39,6 +41,11 @@ impl<W: Write> RdbWriter<W> {
     /// Number of fields so far whose deadline the format cannot represent.
     pub fn lost_field_deadlines(&self) -> u64 {
         self.lost_field_deadlines
+    }
+
+    /// Number of streams so far whose idempotent producers the format cannot represent.
+    pub fn lost_producers(&self) -> u64 {
+        self.lost_producers
     }
 
     /// Adds the libraries of a payload of `FUNCTION DUMP`. They come before the databases. Redis 6
@@ -97,6 +104,8 @@ impl<W: Write> RdbWriter<W> {
             }
             Value::Large(large) => {
                 let mut outline = Outline::new(large.value_type, self.format);
+                let state = large.stream_state()?;
+                outline.has_producers = state.as_ref().is_some_and(|it| it.has_producers());
                 for piece in large.pieces() {
                     outline.add(&piece?);
                     // The target can show that the server is alive, or end the work.
@@ -108,7 +117,7 @@ impl<W: Write> RdbWriter<W> {
                     outline.write_piece(&piece?, &mut self.part);
                     self.write()?;
                 }
-                if let Some(state) = large.stream_state()? {
+                if let Some(state) = state {
                     outline.write_stream_state(&state, &mut self.part);
                 }
             }
@@ -120,6 +129,7 @@ impl<W: Write> RdbWriter<W> {
         if !self.format.has_field_deadlines() {
             self.lost_field_deadlines += outline.field_deadlines;
         }
+        self.lost_producers += u64::from(outline.has_producers && self.format != Format::Redis8_6);
         if let Some(at) = key.expires_at {
             self.part.push(opcode::MILLISECONDS);
             self.part.extend_from_slice(&at.to_le_bytes());

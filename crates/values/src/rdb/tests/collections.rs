@@ -103,7 +103,7 @@ fn stream() -> Stream {
         last_id: id(5, 0),
         max_deleted_id: id(0, 0),
         entries_added: 3,
-        producer_ids: None,
+        producers: None,
         groups: vec![Group {
             name: bytes("g"),
             last_id: id(5, 0),
@@ -150,7 +150,7 @@ fn a_stream_without_entries_has_its_last_id() {
         last_id: id,
         max_deleted_id: id,
         entries_added: 1,
-        producer_ids: None,
+        producers: None,
         groups: vec![group.clone()],
     };
     assert_eq!(read(payload), Object::Stream(stream.clone()));

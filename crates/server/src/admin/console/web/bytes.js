@@ -46,6 +46,10 @@ export const isText = (bytes) => runs(bytes, "\n\t").every((run) => !run.isEscap
 
 export const toText = (bytes) => runs(bytes, "\n\t").map((run) => run.text).join("");
 
+// JSON with its own escapes for invisible characters, which only its strings can have.
+export const toJsonText = (bytes) => new TextDecoder().decode(Uint8Array.from(bytes, (it) => it.charCodeAt(0)))
+  .replace(new RegExp(`(?!\\n)${HIDDEN.source}`, "gu"), (it) => it.replace(/[^]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`));
+
 export const fromText = (text) =>
   Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 

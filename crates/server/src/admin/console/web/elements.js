@@ -1,7 +1,7 @@
 // Reads the value of a key, one page at a time, and searches among its elements.
 
 import { readEach, run, TOO_LONG } from "./api.js";
-import { beginsAsJson, isJson } from "./json.js";
+import { beginsAsJson, isJson, MAX_JSON } from "./json.js";
 import { toPattern } from "./scan.js";
 import { STRING_PAGE } from "./types.js";
 
@@ -9,8 +9,6 @@ const PAGE = 100;
 // A search reads this many elements with one command, and pauses after `SEARCHED_AT_ONCE`.
 const SEARCH_COUNT = 500;
 const SEARCHED_AT_ONCE = 100_000;
-// The longest string that is read as a whole, to be formatted.
-const MAX_JSON = 1 << 20;
 
 // Returns the rows, and the cursor of the next page or null. `text` is what to search for, in bytes.
 export async function readPage({ database, key, kind, length }, cursor, text, isWanted) {

@@ -9,6 +9,8 @@ const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
 const MAX_DEPTH = 32;
 // Longer values get no colors, which need an element for each token.
 const MAX_COLORED = 64 << 10;
+// The longest value that is read as a whole, to be formatted.
+export const MAX_JSON = 1 << 20;
 
 export const beginsAsJson = (bytes) => /^[ \t\r\n]*[{[]/.test(bytes);
 
@@ -37,10 +39,11 @@ function parts(bytes) {
   return found;
 }
 
+export const indented = (bytes) => parts(bytes).map(([text]) => text).join("");
+
 export function showJson(bytes) {
   const colored = ([text, kind]) => (kind ? h("span", { class: kind }, showText(text)) : text);
-  const all = parts(bytes);
-  return h("pre", { class: "bytes json" }, bytes.length > MAX_COLORED ? showText(all.map(([text]) => text).join("")) : all.map(colored));
+  return h("pre", { class: "bytes json" }, bytes.length > MAX_COLORED ? showText(indented(bytes)) : parts(bytes).map(colored));
 }
 
 // A value on one line. If it is JSON, a click shows all of it, formatted.

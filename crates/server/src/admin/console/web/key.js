@@ -2,13 +2,14 @@
 
 import { change, checked, readEach, run } from "./api.js";
 import { fromEscaped, fromText, isText, show, showLines, toEscaped, toText } from "./bytes.js";
-import { announce, ask, button, facts, field, h, link, note, replace, select, table, update } from "./dom.js";
+import { documentEditor, MAX_EDITED, readDocument, replaceDocument, showDocument } from "./document.js";
+import { announce, ask, button, facts, field, h, link, note, replace, select, showDialog, table, update } from "./dom.js";
 import { readJson, readPage } from "./elements.js";
 import * as format from "./format.js";
 import { groupsOf } from "./groups.js";
 import { showJson, showValue } from "./json.js";
 import { needsLogin, needsPermission } from "./login.js";
-import { STRING_PAGE, TYPES } from "./types.js";
+import { DOCUMENT, STRING_PAGE, TYPES } from "./types.js";
 
 const CHANGED = "Another client has changed this value. Reload it, and try again.";
 
@@ -26,7 +27,7 @@ export function editor(labels, values = labels.map(() => "")) {
 }
 
 async function write(database, commands) {
-  // Only SET answers null: its condition is not met.
+  // Only SET and JSON.SET answer null: the condition is not met.
   if (checked(await change(database, commands)).includes(null)) throw new Error(CHANGED);
 }
 
@@ -38,13 +39,19 @@ export async function createKey(page, database) {
   };
   if (!await ask({ title: "New key", content: [name.content, field("Type", type)], verb: "Next" }, mustBeNew)) return;
   const [[key], kind] = [name.values(), TYPES[type.value]];
-  const first = editor(kind.fields);
-  const create = () => mustBeNew().then(() => write(database, kind.add(key, first.values())));
+  const first = type.value === DOCUMENT ? documentEditor() : editor(kind.fields);
+  const create = () => mustBeNew().then(() => write(database, kind.add(key, first.values()))).catch(first.explain);
   if (await ask({ title: [`New ${type.value} `, show(key, 60)], content: first.content, verb: "Create" }, create)) {
     announce("Key created.");
     page.go(link("key", { database, key }));
   }
 }
+
+// The only copy of a document that was written between the comparison and the change.
+const showReplaced = (text) => showDialog(h("dialog", { "aria-labelledby": "replaced-title" }, h("form", { method: "dialog" },
+  h("h2", { id: "replaced-title" }, "Another change was replaced"),
+  h("p", null, "Your document is saved. In the same moment, another client had written this one:"),
+  h("div", { class: "preview" }, showDocument({ text }, true)), h("div", { class: "actions" }, h("button", null, "Close")))));
 
 // The dialogs for a key. Each resolves to whether it has changed the key.
 function dialogs(database, key, kind) {
@@ -62,6 +69,17 @@ function dialogs(database, key, kind) {
       const { content, values } = editor(kind.fields.slice(-1), row.slice(-1));
       const title = row.length > 1 ? [`Edit ${kind.noun} `, show(row[0], 60)] : "Edit";
       return ask({ title, content, verb: "Save" }, async () => changeRow(row, kind.edit(key, row, values()[0])));
+    },
+    async editDocument(stored) {
+      const { content, values, explain } = documentEditor(stored);
+      let replaced = stored;
+      const isSaved = await ask({ title: "Edit", content, verb: "Save" }, async () => {
+        if ((await run(database, [["JSON.GET", key, "."]]))[0] !== stored) throw new Error(CHANGED);
+        replaced = await replaceDocument(database, key, values()[0]).catch(explain);
+        if (replaced === null) throw new Error(CHANGED);
+      });
+      if (replaced !== null && replaced !== stored) await showReplaced(replaced);
+      return isSaved;
     },
     remove: (row) => ask(deletion(`Delete this ${kind.noun}?`, show(row[0])), () => changeRow(row, kind.remove(key, row))),
     removeKey: () => ask(deletion("Delete this key?", show(key)), () => write(database, [["DEL", key]])),
@@ -112,14 +130,14 @@ export function key(page) {
     reload();
   }, attributes);
 
-  function searchForm(kind) {
+  function searchForm(label, placeholder, verb) {
     const onsubmit = (event) => {
       event.preventDefault();
       [searched, cursors.length] = [fromText(finder.value), 0];
       reload();
     };
-    finder.placeholder = kind.search ? "text, or a pattern such as a*" : "text";
-    return h("form", { class: "toolbar", role: "search", onsubmit }, field(`Search ${kind.noun}s`, finder), h("button", null, "Search"));
+    finder.placeholder = placeholder;
+    return h("form", { class: "toolbar", role: "search", onsubmit }, field(label, finder), h("button", null, verb));
   }
 
   function searchResult(kind, rows, next) {
@@ -146,6 +164,26 @@ export function key(page) {
       rows.map((row) => [...row.map(cell), ...(mayChange && kind.remove ? [actions(row)] : [])]), searched ? "" : "This page is empty.");
   }
 
+  // The facts and the buttons of a key. `edit` is the button that changes its value.
+  const head = ({ type, length, size, millis }, open, edit, isJson) => [
+    facts([["Type", type], ...(length ? [["Length", length]] : []), ["Size", format.size(size)], ["Expires", format.expiry(millis)], ["Database", database]]),
+    h("div", { class: "toolbar" }, edit, action("Set expiry", () => open.expire(millis), "Saved."), button("Reload", reload),
+      isJson && turn("Format JSON", () => (isRaw = !isRaw), { "aria-pressed": `${!isRaw}` }),
+      action("Delete key", open.removeKey, "Key deleted.", { class: "danger" })),
+    !mayChange && needsLogin(),
+  ];
+
+  function documentPage(about, open, found, path) {
+    const isShort = found.length <= MAX_EDITED;
+    const edit = isShort && !path && Boolean(found.text) && action("Edit", () => open.editDocument(found.text), "Saved.", { class: "primary" });
+    return [
+      head({ ...about, length: format.counted(found.length, "byte") }, open, edit, true),
+      mayChange && (isShort ? path !== "" && note("To edit the document, clear the path.")
+        : note(`A document above ${format.size(MAX_EDITED)} cannot be edited here. In the prompt, JSON.SET changes a part of it.`)),
+      searchForm("Path", "$.name or $.items[0:10]", "Show"), showDocument(found, !isRaw),
+    ];
+  }
+
   async function load() {
     const number = ++loads;
     const isWanted = () => number === loads && page.isOpen();
@@ -156,6 +194,10 @@ export function key(page) {
     }
     const [kind, value] = [TYPES[type], h("div")];
     const open = dialogs(database, key, kind);
+    if (type === DOCUMENT) {
+      const found = await readDocument(database, key, searched);
+      return isWanted() && replace(content, documentPage({ type, size, millis }, open, found, searched));
+    }
     const isSearchable = Boolean(kind.search ?? kind.contains);
     const text = isSearchable ? searched : "";
     const cursor = cursors.at(-1) ?? (text && kind.search ? kind.search : kind).first;
@@ -172,19 +214,13 @@ export function key(page) {
     if (rows && text) value.append(searchResult(kind, rows, next));
     if (rows) value.append(kind.columns ? elements(kind, open, rows) : isFormatted ? showJson(json) : showLines(rows[0][0]));
     const isWhole = rows && length <= STRING_PAGE;
+    const edit = kind.columns ? Boolean(kind.add) && action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
+      : isWhole && action("Edit", () => open.edit(rows[0]), "Saved.", { class: "primary" });
     replace(content,
-      facts([["Type", type], ...(kind.length ? [["Length", format.counted(length, kind.noun)]] : []), ["Size", format.size(size)],
-        ["Expires", format.expiry(millis)], ["Database", database]]),
-      h("div", { class: "toolbar" },
-        kind.columns ? Boolean(kind.add) && action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
-          : isWhole && action("Edit", () => open.edit(rows[0]), "Saved.", { class: "primary" }),
-        action("Set expiry", () => open.expire(millis), "Saved."), button("Reload", reload),
-        Boolean(json) && turn("Format JSON", () => (isRaw = !isRaw), { "aria-pressed": `${isFormatted}` }),
-        action("Delete key", open.removeKey, "Key deleted.", { class: "danger" })),
-      !mayChange && needsLogin(),
+      head({ type, length: kind.length && format.counted(length, kind.noun), size, millis }, open, edit, Boolean(json)),
       !kind.columns && length > STRING_PAGE && note(`A string above 64 KiB ${isFormatted ? "" : "is shown in pages, and "}cannot be edited here.`),
       type === "stream" && [h("h2", null, "Consumer groups"), groups, h("h2", null, "Messages")],
-      isSearchable && searchForm(kind),
+      isSearchable && searchForm(`Search ${kind.noun}s`, kind.search ? "text, or a pattern such as a*" : "text", "Search"),
       value,
       h("div", { class: "toolbar" }, cursors.length > 0 && turn("Previous page", () => cursors.pop()),
         next !== null && !isFormatted && turn("Next page", () => cursors.push(next))));

@@ -7,18 +7,20 @@ import { show } from "./bytes.js";
 import { announce, button, h, replace, update } from "./dom.js";
 import { events } from "./events.js";
 import { group, streams } from "./groups.js";
+import { indexes } from "./indexes.js";
 import { key } from "./key.js";
 import { keys } from "./keys.js";
 import { topKeys } from "./largest.js";
 import { login, loginLink } from "./login.js";
 import { overview } from "./overview.js";
 import { prompt } from "./prompt.js";
+import { index } from "./query.js";
 
 const PAGES = new Map(Object.entries({
-  overview, events, backups, slow: slowLog, top: topKeys, clients, keys, key, streams, group, prompt, login,
+  overview, events, backups, slow: slowLog, top: topKeys, clients, keys, key, streams, group, indexes, index, prompt, login,
 }));
 // The tab of each page that has none of its own.
-const TABS = { key: "keys", group: "streams" };
+const TABS = { key: "keys", group: "streams", index: "indexes" };
 const REFRESH_MILLIS = 2000;
 
 const [main, problem, account, live] = ["main", "#problem", "#account", "#live"].map((it) => document.querySelector(it));

@@ -111,7 +111,7 @@ export function prompt(page) {
     write(lines[place] ?? draft);
   });
   page.show("Prompt",
-    note("Commands on keys, and reports such as INFO, with the quotes of redis-cli. The arrow keys recall earlier lines."),
+    note("Commands on keys and indexes, and reports such as INFO, with the quotes of redis-cli. The arrow keys recall earlier lines."),
     !page.session.logged_in && needsLogin(), output,
     h("form", { class: "toolbar prompt", onsubmit: submit }, field("Command", input), field("Database", database),
       h("button", { class: "primary" }, "Run"), button("Clear", () => output.replaceChildren())));

@@ -7,6 +7,7 @@
 import { MODULE_TYPES } from "./modules.js";
 
 export const STRING_PAGE = 64 << 10;
+export const DOCUMENT = "ReJSON-RL";
 
 export const pairs = (list) => list.flatMap((it, at) => (at % 2 === 0 ? [[it, list[at + 1]]] : []));
 const singles = (list) => list.map((it) => [it]);
@@ -75,11 +76,13 @@ export const TYPES = {
     add: (key, [field, value]) => [["XADD", key, "*", field, value]],
     remove: (key, [id]) => [["XDEL", key, id]],
   },
+  // document.js reads and edits it.
+  [DOCUMENT]: { add: (key, [text]) => [["JSON.SET", key, "$", text, "NX"]] },
 };
 
-// The server generates modules.js from its table of types. The console shows these values, and does not edit them.
+// The server generates modules.js from its table of types. The console shows the other types, and does not edit them.
 for (const { name, length, unit, summary } of MODULE_TYPES) {
-  TYPES[name] = {
+  TYPES[name] ??= {
     length, noun: unit?.replace(/s$/, ""), columns: ["Name", "Value"],
     page: summary && ((key) => [summary, key]),
     parse: (reply) => ({ rows: pairs((Array.isArray(reply) ? reply : [summary, reply]).map((it) => `${it ?? "none"}`)), next: null }),

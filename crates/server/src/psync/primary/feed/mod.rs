@@ -18,6 +18,7 @@
 mod progress;
 mod reading;
 mod redis_6;
+mod redis_7;
 mod stored;
 
 use std::borrow::Cow;
@@ -312,10 +313,14 @@ impl History {
                     ReplicaFormat::Auto => {
                         needs_announcement |= records::has_field_deadlines(commands)
                     }
-                    ReplicaFormat::Redis7_4 => {}
-                    ReplicaFormat::Redis7 => records::remove_field_deadlines(commands),
+                    ReplicaFormat::Redis7_4 | ReplicaFormat::Redis8_6 => {}
+                    ReplicaFormat::Redis7 => {
+                        records::remove_field_deadlines(commands);
+                        redis_7::remove_producers(commands);
+                    }
                     ReplicaFormat::Redis6 => {
                         records::remove_field_deadlines(commands);
+                        redis_7::remove_producers(commands);
                         *commands = Cow::Owned(redis_6::commands(&commands.packed));
                     }
                 }

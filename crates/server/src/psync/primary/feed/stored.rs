@@ -101,7 +101,7 @@ impl Feed {
 impl History {
     fn may_join(&self) -> bool {
         // The older formats have other bytes than the records.
-        matches!(self.format, ReplicaFormat::Auto | ReplicaFormat::Redis7_4)
+        !matches!(self.format, ReplicaFormat::Redis6 | ReplicaFormat::Redis7)
             && self.stored.is_none()
             && !self.replicas.iter().any(|it| it.phase.needs_backlog())
     }

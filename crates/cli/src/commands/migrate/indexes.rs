@@ -1,0 +1,94 @@
+//! Checks the search indexes before and after a move. The new server itself takes them over.
+
+use aryavarth_client::SearchIndex;
+use aryavarth_resp::{Command, Value, cmd};
+
+use super::POLL_INTERVAL;
+use super::losses::EXAMPLES;
+use super::servers::{Source, Target, setting_text};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::output::{Style, counted};
+use crate::remote::{Effect, Link, ServerKind, search_indexes};
+
+/// A part of the error with which a server answers while it builds an index.
+const BUILDING: &str = "is being built";
+
+/// Describes the indexes that the target cannot create. `None` if there are none.
+pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option<String>> {
+    // All masters of a cluster have the same indexes.
+    let master = &mut source.masters[0];
+    if ServerKind::from_info(&master.info) != ServerKind::Redis {
+        return Ok(None);
+    }
+    master.link.select(0)?;
+    let mut problems = Vec::new();
+    for name in search_indexes(&mut master.link)? {
+        let ask = |command: &Command| master.link.try_ask(command, Effect::Reads);
+        let why = match SearchIndex::ask(&name, ask)? {
+            _ if master.info.get("valkey_version").is_some() => {
+                "the indexes of Valkey are not supported".to_owned()
+            }
+            Ok(index) => {
+                let check = index.words.iter().fold(cmd("FT._CHECK").arg(&name), Command::arg);
+                let Value::Error(error) = target.link.try_ask(&check, Effect::Reads)? else {
+                    continue;
+                };
+                error.to_string()
+            }
+            Err(why) => why,
+        };
+        problems.push((name, why));
+    }
+    Ok(describe(&problems))
+}
+
+/// Waits until the target has built the indexes of the source. Fails if one is missing or differs, unless
+/// the move accepts losses. Returns their number.
+pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> Result<usize> {
+    let (mut old_server, mut new_server) = (source.masters[0].link.again()?, target.link.again()?);
+    for link in [&mut old_server, &mut new_server] {
+        link.select(0)?;
+    }
+    let names = search_indexes(&mut old_server)?;
+    let (count, mut problems) = (names.len(), Vec::new());
+    for name in names {
+        match (built(&mut old_server, &name)?, built(&mut new_server, &name)?) {
+            (_, Err(why)) => problems.push((name, why)),
+            (Ok(old), Ok(new)) if old.outline != new.outline => {
+                problems.push((name, "its prefixes or fields differ".to_owned()));
+            }
+            _ => {}
+        }
+    }
+    let Some(problems) = describe(&problems) else { return Ok(count) };
+    let text = format!("the new server lacks {problems}");
+    if setting_text(&mut target.link, "skip-unreadable")?.is_some_and(|it| it == "yes") {
+        warn(style, Exit::Input, &text);
+        return Ok(count);
+    }
+    let advice = "repeat this command if an index has just changed; `migrate URL --allow-loss` accepts the loss";
+    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+}
+
+/// An index once it has all keys, or the error of the server.
+fn built(link: &mut Link, name: &[u8]) -> Result<std::result::Result<SearchIndex, String>> {
+    // A server waits for the index before it answers.
+    link.set_timeout(None);
+    loop {
+        match SearchIndex::of_info(&link.try_ask(&cmd("FT.INFO").arg(name), Effect::Reads)?) {
+            Err(why) if why.contains(BUILDING) => std::thread::sleep(POLL_INTERVAL),
+            outcome => return Ok(outcome),
+        }
+    }
+}
+
+/// `1 search index ("places": GEOSHAPE is not supported)`
+fn describe(problems: &[(Vec<u8>, String)]) -> Option<String> {
+    let examples = problems.iter().take(EXAMPLES).map(|(name, why)| {
+        format!("\"{}\": {}", name.escape_ascii(), why.trim_start_matches("ERR "))
+    });
+    let examples = examples.collect::<Vec<_>>().join("; ");
+    let count = counted(problems.len() as u64, "search index");
+    (!problems.is_empty()).then(|| format!("{count} ({examples})"))
+}

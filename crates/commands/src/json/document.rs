@@ -1,0 +1,103 @@
+//! Opens and saves a document, and counts the work on it.
+
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, clipped};
+use aryavarth_data::handles::value::ValueAt;
+use aryavarth_json::{Budget, JsonError, Need, Path, Value};
+use aryavarth_resp::{Args, cmd};
+use aryavarth_values::integer::parse_i64;
+use aryavarth_values::json::Json;
+
+pub(super) const NO_KEY: CommandError =
+    CommandError::text("ERR could not perform this operation on a key that doesn't exist");
+const OTHER_TYPE: CommandError = CommandError::text("Existing key has wrong Redis type");
+
+/// Lets `?` pass on the errors of both crates.
+pub(super) struct Failure(CommandError);
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Failure {
+        Failure(error)
+    }
+}
+
+impl From<JsonError> for Failure {
+    /// The codes are those of Redis.
+    fn from(error: JsonError) -> Failure {
+        Failure(match error {
+            JsonError::Document(text) => CommandError::new(text),
+            JsonError::NotStatic => CommandError::new(format!("Err {error}")),
+            error => CommandError::because(error),
+        })
+    }
+}
+
+/// Runs `work` with a budget that charges the memory of clients, and moves long work to another thread.
+pub(super) fn counted<R>(
+    cx: &mut Context<'_, '_>,
+    work: impl FnOnce(&mut Budget<'_>) -> Result<R, Failure>,
+) -> Result<R, CommandError> {
+    let mut refusal = None;
+    let mut grant = |need| {
+        let granted = match need {
+            Need::Time => cx.work().expect_much(),
+            Need::Memory(bytes) => cx.charge(bytes),
+        };
+        granted.map_err(|error| refusal = Some(error)).is_ok()
+    };
+    let outcome = work(&mut Budget::new(&mut grant));
+    outcome.map_err(|Failure(error)| refusal.unwrap_or(error))
+}
+
+pub(super) fn open<'h, 'c, 's>(
+    cx: &'h mut Context<'c, 's>,
+    key: &'h [u8],
+) -> Result<(Option<Json>, ValueAt<'h, 'c, 's, Json>), CommandError> {
+    cx.value(key).map_err(|error| if error.is_wrong_type() { OTHER_TYPE } else { error })
+}
+
+/// Publishes the name of the command. Replicas get the whole text, so they evaluate no paths.
+pub(super) fn save(
+    mut value: ValueAt<'_, '_, '_, Json>,
+    key: &[u8],
+    text: Vec<u8>,
+) -> CommandResult {
+    let name = value.context().spec.name;
+    let event = if name == "json.forget" { "json.del" } else { name };
+    let document = Json(text);
+    value.save_as(&document, event, || vec![cmd("JSON.SET").arg(key).arg("$").arg(&document.0)])
+}
+
+/// The path in an argument, or the root as an old path.
+pub(super) fn path(argument: Option<&[u8]>, budget: &mut Budget<'_>) -> Result<Path, JsonError> {
+    Path::parse_within(argument.unwrap_or(b"."), budget)
+}
+
+/// Parses an argument for which Redis' error has a code.
+pub(super) fn operand(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, Failure> {
+    aryavarth_json::parse_within(text, budget).map_err(|error| CommandError::because(error).into())
+}
+
+pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {
+    parse_i64(word).ok_or(CommandError::text("Couldn't parse as integer"))
+}
+
+/// Refuses more than `most` words, the name included.
+pub(super) fn at_most(cx: &Context<'_, '_>, args: Args<'_>, most: usize) -> CommandResult {
+    if args.len() > most { Err(CommandError::WrongArguments(cx.spec.full_name)) } else { Ok(()) }
+}
+
+pub(super) fn missing(path: impl ToString) -> CommandError {
+    CommandError::because(format!("Path '{}' does not exist", clipped(path.to_string().as_bytes())))
+}
+
+/// `other` is the other possible reason, such as `not an array`.
+pub(super) fn missing_or(path: impl ToString, other: &str) -> CommandError {
+    CommandError::new(format!("{} or {other}", missing(path)))
+}
+
+pub(super) fn unexpected(expected: &str, found: &str) -> CommandError {
+    CommandError::new(format!(
+        "WRONGTYPE wrong type of path value - expected {expected} but found {found}"
+    ))
+}

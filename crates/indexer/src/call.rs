@@ -1,0 +1,204 @@
+//! One command's way to an index: its moment, its memory and its time.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Keyspace, KvStore};
+use aryavarth_cluster::clock;
+use aryavarth_data::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
+use aryavarth_data::handles::access::ReadClock;
+use aryavarth_data::handles::all_keys::Led;
+use aryavarth_data::memory::Charge;
+use aryavarth_data::write_lock::lock_records;
+use aryavarth_data::{ClientFlags, Data, Sender};
+use aryavarth_resp::Args;
+use aryavarth_search::{Content, Host, Index, Part, SearchError, Source, Wanted};
+use aryavarth_topology::{ShardSlots, Slot};
+use aryavarth_write_path::{BatchId, QueueId};
+
+use crate::background::Background;
+use crate::definition::Definition;
+use crate::error::IndexerError;
+use crate::indexer::Indexer;
+use crate::live::Supervisor;
+use crate::moment::{Moment, Uncommitted};
+
+/// What a command on another thread needs of its connection.
+pub struct Call {
+    pub client: Arc<ClientFlags>,
+    pub sender: Sender,
+    pub clock: ReadClock,
+    /// The writes of the connection that are in flight.
+    pub earlier: Vec<BatchId>,
+    pub uncommitted: Uncommitted,
+    /// The shard of a replicated server, unless its records are locked already.
+    pub shard: Option<QueueId>,
+    /// Set while a replacement of all data is half done. `None` for the commands that load data.
+    pub is_loading: Option<Arc<AtomicBool>>,
+    pub began: Duration,
+}
+
+impl Call {
+    /// Waits for the earlier writes of the connection. `timeout` is in milliseconds; 0 for none.
+    pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
+        data.await_all(&self.earlier)?;
+        Ok(Running {
+            call: self,
+            shards: self.shard.into_iter().collect(),
+            background: Background { data, uncommitted: &self.uncommitted },
+            deadline: self
+                .began
+                .checked_add(Duration::from_millis(timeout))
+                .filter(|_| timeout > 0),
+            charge: RefCell::new(data.charge(self.sender)),
+            is_lost: Cell::new(false),
+        })
+    }
+}
+
+/// A call on its thread. Its results count as memory of clients until it is dropped.
+pub struct Running<'c> {
+    call: &'c Call,
+    /// The shards whose records are locked for each snapshot.
+    shards: Vec<QueueId>,
+    background: Background<'c>,
+    deadline: Option<Duration>,
+    charge: RefCell<Charge<'c>>,
+    /// Whether the replica could not be read, as while it receives a snapshot.
+    is_lost: Cell<bool>,
+}
+
+impl Running<'_> {
+    /// For a call that reads these shards of a cluster.
+    pub fn of_shards(self, shards: Vec<QueueId>) -> Self {
+        Running { shards, ..self }
+    }
+
+    /// Calls `search` with an index that has all acknowledged writes.
+    pub fn read<R>(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+        search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
+    ) -> Result<R, CommandError> {
+        let live = indexer.index(definition);
+        let reading = live
+            .read(self)
+            .map_err(|it| if self.is_lost.get() { LOST } else { command_error(it) })?;
+        let host =
+            Documents { running: self, moment: Some((&reading.moment, definition.schema.source)) };
+        search(reading.index(), &host).map_err(command_error)
+    }
+
+    /// For work on results, which reads no documents.
+    pub fn host(&self) -> impl Host {
+        Documents { running: self, moment: None }
+    }
+}
+
+/// The text of the error has its code, if Redis gives it one.
+pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
+    match error.into() {
+        IndexerError::Store(error) => error.into(),
+        other => CommandError::new(other.to_string()),
+    }
+}
+
+fn no_memory() -> SearchError {
+    SearchError::Host(NO_MEMORY_TEXT.to_owned())
+}
+
+impl<'c> Supervisor<'c> for Running<'c> {
+    fn store(&self) -> &KvStore {
+        self.background.store()
+    }
+
+    fn keyspace(&self) -> &'c Keyspace {
+        self.background.keyspace()
+    }
+
+    fn moment(&self) -> crate::Result<Moment<'c>> {
+        let data = self.background.data;
+        // Long entries of a replicated log are applied in several steps.
+        let locks = self.shards.iter().map(|shard| lock_records(data.cluster.as_deref(), *shard));
+        let _locks = locks.collect::<Result<Vec<_>, _>>().map_err(|error| {
+            self.is_lost.set(true);
+            SearchError::Host(error.to_string())
+        })?;
+        let mut moment = self.background.moment()?;
+        if self.call.is_loading.as_ref().is_some_and(|it| it.load(Ordering::Relaxed)) {
+            return Err(SearchError::Host(LOADING.to_string()).into());
+        }
+        if self.call.clock == ReadClock::Running {
+            moment.now = moment.now.max(data.store.clock().running());
+        }
+        Ok(moment)
+    }
+
+    fn check(&self) -> crate::Result<()> {
+        Ok(self.host().check()?)
+    }
+
+    fn memory_limit(&self) -> usize {
+        self.background.memory_limit()
+    }
+}
+
+struct Documents<'d, 'c> {
+    running: &'d Running<'c>,
+    moment: Option<(&'d Moment<'d>, Source)>,
+}
+
+impl Host for Documents<'_, '_> {
+    fn read(&self, key: &[u8], wanted: Wanted<'_>) -> aryavarth_search::Result<Option<Content>> {
+        let Some((moment, source)) = self.moment else { return Ok(None) };
+        // The search charges for what it keeps.
+        let mut copy = self.running.background.data.charge(self.running.call.sender);
+        let mut charge = |bytes| if copy.take(bytes) { Ok(()) } else { Err(no_memory().into()) };
+        let stored = moment.document(key, source, wanted, &mut charge);
+        Ok(stored.map_err(|error| SearchError::Host(error.to_string()))?.map(|it| it.content))
+    }
+
+    fn charge(&self, bytes: usize) -> aryavarth_search::Result<()> {
+        if self.running.charge.borrow_mut().take(bytes) { Ok(()) } else { Err(no_memory()) }
+    }
+
+    fn check(&self) -> aryavarth_search::Result<()> {
+        let Running { call, background, deadline, .. } = self.running;
+        if background.data.shutdown.is_closing() || call.client.killed.load(Ordering::Relaxed) {
+            return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
+        }
+        if deadline.is_some_and(|it| clock::monotonic() > it) {
+            Err(SearchError::Timeout)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Calls `answer` for the slots of these shards. Fails unless this node leads them before and afterwards.
+pub fn answer_for(
+    data: &Data,
+    shards: Args<'_>,
+    answer: impl FnOnce(Part<'_>, Vec<QueueId>) -> CommandResult,
+) -> CommandResult {
+    let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
+    let before = Led::with(data, &shards)?;
+    let map = data.cluster.as_ref().and_then(|cluster| cluster.shards.slots().map()).ok_or(LOST)?;
+    let mut is_asked = vec![false; usize::from(Slot::COUNT)];
+    let mut queues = Vec::new();
+    for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {
+        queues.push(QueueId::of(it.shard));
+        map.slots_of(it.shard)
+            .into_iter()
+            .flatten()
+            .for_each(|slot| is_asked[usize::from(slot)] = true);
+    }
+    answer(Part::Slots(&|slot| is_asked[usize::from(slot)]), queues)?;
+    match Led::with(data, &shards)?.has_terms_of(&before) {
+        true => Ok(()),
+        false => Err(LOST),
+    }
+}

@@ -1,0 +1,20 @@
+//! Why an index cannot be read.
+
+use aryavarth_search::SearchError;
+
+pub type Result<T> = std::result::Result<T, IndexerError>;
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum IndexerError {
+    /// The request has ended before the index was complete. Another one may succeed.
+    #[error("LOADING The index is being built: {percent} % of the keys were read")]
+    Building { percent: u64 },
+    #[error(
+        "OOM The indexes need more than {limit} bytes: raise search-max-memory, or drop an index"
+    )]
+    TooLarge { limit: usize },
+    #[error("IOERR {0}")]
+    Store(#[from] aryavarth::Error),
+    #[error(transparent)]
+    Search(#[from] SearchError),
+}

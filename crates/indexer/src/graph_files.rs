@@ -1,0 +1,71 @@
+//! Saves the graphs of indexes, so that a restart need not build them again.
+//!
+//! ```text
+//!  search-graphs/HASH    of the name of the index
+//!                        for each field:  length u32 │ name │ length u32 │ edges
+//! ```
+//!
+//! The edges have a checksum, and are used only for vectors that are unchanged. So a file may be outdated,
+//! torn or missing, and is not synced.
+#![allow(clippy::disallowed_methods, reason = "the files are no part of the store")]
+
+use std::fs;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use aryavarth_search::SavedGraphs;
+use xxhash_rust::xxh3::xxh3_128;
+
+pub(crate) struct GraphFiles {
+    folder: PathBuf,
+}
+
+impl GraphFiles {
+    pub fn in_directory(directory: &Path) -> GraphFiles {
+        GraphFiles { folder: directory.join("search-graphs") }
+    }
+
+    fn path(&self, index: &[u8]) -> PathBuf {
+        self.folder.join(format!("{:032x}", xxh3_128(index)))
+    }
+
+    pub fn read(&self, index: &[u8]) -> SavedGraphs {
+        let bytes = fs::read(self.path(index)).unwrap_or_default();
+        let mut rest = &bytes[..];
+        let mut part = || {
+            let (length, after) = rest.split_first_chunk()?;
+            let (part, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            rest = after;
+            Some(part.to_vec())
+        };
+        std::iter::from_fn(|| part().zip(part())).collect()
+    }
+
+    pub fn write(&self, index: &[u8], graphs: &SavedGraphs) -> io::Result<()> {
+        fs::create_dir_all(&self.folder)?;
+        let new = self.folder.join("new");
+        let write = || {
+            let mut file = BufWriter::new(fs::File::create(&new)?);
+            for part in graphs.iter().flat_map(|(name, edges)| [name, edges]) {
+                file.write_all(
+                    &u32::try_from(part.len()).map_err(io::Error::other)?.to_le_bytes(),
+                )?;
+                file.write_all(part)?;
+            }
+            file.flush()?;
+            fs::rename(&new, self.path(index))
+        };
+        // The store may need the space.
+        write().inspect_err(|_| _ = fs::remove_file(&new))
+    }
+
+    /// Removes the files of all other indexes. Those that remain are tried again with the next call.
+    pub fn retain<'n>(&self, indexes: impl Iterator<Item = &'n [u8]>) {
+        let kept: Vec<PathBuf> = indexes.map(|index| self.path(index)).collect();
+        for file in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
+            if !kept.contains(&file.path()) {
+                let _ = fs::remove_file(file.path());
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Keeps search indexes current with the keys of a store. Only their definitions are data; an index is a
+//! cache, which each node builds for itself.
+//!
+//! ```text
+//!  any write ─▶ the store applies it ─▶ pending keys ─▶ read from a snapshot ─▶ index
+//!                 a scan of all keys ──┘                  ▲              ▲
+//!                                           a background thread      each search, first
+//! ```
+//!
+//! It follows the store and not the commands. So scripts, eviction, restores and followers need no code.
+//!
+//! # Invariants
+//! - After the scan, each key whose document differs from the store is pending.
+//! - A search runs on an index that equals one snapshot, from which it also reads the fields.
+
+#![allow(missing_docs, reason = "only the server uses this crate")]
+
+mod background;
+mod call;
+mod cursors;
+mod definition;
+mod error;
+mod graph_files;
+mod indexer;
+mod live;
+mod moment;
+mod pending;
+
+pub use self::background::keep_current;
+pub use self::call::{Call, Running, answer_for, command_error};
+pub use self::definition::Definition;
+pub use self::error::{IndexerError, Result};
+pub use self::indexer::Indexer;
+pub use self::live::{LiveIndex, Status};
+pub use self::moment::Uncommitted;

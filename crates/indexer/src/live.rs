@@ -1,0 +1,394 @@
+//! One index, and how it catches up with the store.
+//!
+//! ```text
+//!  take the pending keys ─▶ snapshot ─▶ copy the keys that are pending now ─▶ read all from the snapshot
+//! ```
+//!
+//! The store reports a key before a snapshot can have its change. So the index then equals the snapshot.
+//! The copied keys stay pending, as the snapshot may lack their changes. So do those of a transaction,
+//! which may never be committed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Error, Keyspace, KeyspaceNumber, KvStore, ScanPosition};
+use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
+
+use crate::error::{IndexerError, Result};
+use crate::moment::{Moment, is_document};
+use crate::pending::{Changed, Pending, covers};
+
+/// Number of keys that one step reads. Searches run between steps.
+const STEP: usize = 256;
+/// How long background work waits for a search. Other searches and indexes wait meanwhile.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// Interval between checks of its timeout while a search waits for another one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the saving of graphs waits for searches.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The thread that works on an index: a search, or the background thread.
+pub trait Supervisor<'m> {
+    fn store(&self) -> &KvStore;
+
+    /// The keyspace of database 0.
+    fn keyspace(&self) -> &'m Keyspace;
+
+    /// Takes a snapshot.
+    fn moment(&self) -> Result<Moment<'m>>;
+
+    /// Fails if the work must end. It is continued later.
+    fn check(&self) -> Result<()>;
+
+    /// Maximum memory of all indexes, in bytes.
+    fn memory_limit(&self) -> usize;
+}
+
+pub struct LiveIndex {
+    pub(crate) name: Vec<u8>,
+    schema: Arc<Schema>,
+    pending: Mutex<Pending>,
+    state: RwLock<State>,
+    /// The memory of this index, and of all.
+    memory: AtomicUsize,
+    total_memory: Arc<AtomicUsize>,
+    /// 100 once the scan has ended.
+    percent: AtomicUsize,
+    is_too_large: AtomicBool,
+}
+
+struct State {
+    index: Index,
+    phase: Phase,
+}
+
+enum Phase {
+    /// The scan has not begun. It uses these graphs.
+    New(SavedGraphs),
+    Scanning(ScanPosition),
+    Following,
+    /// The index has exceeded this limit, and is empty.
+    TooLarge(usize),
+}
+
+/// An index that equals a moment. No thread changes it meanwhile.
+pub struct Reading<'l, 'm> {
+    state: RwLockReadGuard<'l, State>,
+    pub moment: Moment<'m>,
+}
+
+impl Reading<'_, '_> {
+    pub fn index(&self) -> &Index {
+        &self.state.index
+    }
+}
+
+/// For operators.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Status {
+    /// In bytes.
+    pub memory: usize,
+    /// Of the scan of all keys.
+    pub percent: usize,
+    pub pending: usize,
+    /// Whether it is empty, and not being built, for lack of memory.
+    pub is_too_large: bool,
+}
+
+impl LiveIndex {
+    pub(crate) fn new(
+        name: Vec<u8>,
+        schema: Arc<Schema>,
+        graphs: SavedGraphs,
+        total_memory: Arc<AtomicUsize>,
+    ) -> LiveIndex {
+        let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
+        let mut pending = Pending::new(KeyspaceNumber::DEFAULT);
+        pending.has_gap = true;
+        LiveIndex {
+            name,
+            schema,
+            pending: Mutex::new(pending),
+            state: RwLock::new(State { index, phase: Phase::New(graphs) }),
+            memory: AtomicUsize::new(0),
+            total_memory,
+            percent: AtomicUsize::new(0),
+            is_too_large: AtomicBool::new(false),
+        }
+    }
+
+    pub fn status(&self) -> Status {
+        let [memory, percent] = [&self.memory, &self.percent].map(|it| it.load(Ordering::Relaxed));
+        let is_too_large = self.is_too_large.load(Ordering::Relaxed);
+        Status { memory, percent, pending: self.pending.lock().len(), is_too_large }
+    }
+
+    /// Notes a write.
+    pub(crate) fn note(&self, write: (KeyspaceNumber, &[u8])) {
+        let mut pending = self.pending.lock();
+        if !pending.has_gap
+            && let Some(changed) = Changed::of(&self.schema, pending.keyspace, write)
+        {
+            pending.add(changed);
+        }
+    }
+
+    pub(crate) fn note_cleared(&self, keyspace: KeyspaceNumber) {
+        let mut pending = self.pending.lock();
+        pending.has_gap |= keyspace == pending.keyspace;
+    }
+
+    /// Catches up with the store, and locks the index for a search.
+    ///
+    /// # Errors
+    /// Those of `supervisor`. If a key cannot be read, or the index is too large.
+    pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+        self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
+            (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
+                IndexerError::Building { percent }
+            }
+            (error, _) => error,
+        })
+    }
+
+    fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+        let state = wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
+        if matches!(state.phase, Phase::Following) {
+            let moment = supervisor.moment()?;
+            let is_current = self.pending.lock().len() == 0
+                && !self.has_gap(moment.keyspace)
+                && self.unreported(&state.index, &moment).next().is_none();
+            if is_current {
+                return Ok(Reading { state, moment });
+            }
+        }
+        drop(state);
+        loop {
+            let mut state = wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
+            let caught_up =
+                supervisor.check().and_then(|()| self.advance(&mut state, supervisor, usize::MAX));
+            match caught_up {
+                Ok(Some(moment)) => {
+                    return Ok(Reading { state: RwLockWriteGuard::downgrade(state), moment });
+                }
+                Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
+                Err(error) => return Err(error),
+            }
+            RwLockWriteGuard::unlock_fair(state);
+        }
+    }
+
+    /// Does one step of background work. Returns whether there was any.
+    pub(crate) fn work(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
+        let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
+        let now = || supervisor.store().now().0;
+        let is_behind = match state.phase {
+            Phase::TooLarge(limit) => limit != supervisor.memory_limit(),
+            Phase::New(_) | Phase::Scanning(_) => true,
+            Phase::Following => {
+                self.pending.lock().len() > 0
+                    || self.has_gap(supervisor.keyspace())
+                    || state.index.expired(now()).next().is_some()
+            }
+        };
+        if !is_behind && !state.index.has_work() {
+            return Ok(false);
+        }
+        drop(state);
+        let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
+        if is_behind {
+            self.advance(&mut state, supervisor, STEP)?;
+        }
+        // Also while keys keep changing, or the graph would never be built.
+        if matches!(state.phase, Phase::Following) {
+            state.index.work();
+        }
+        RwLockWriteGuard::unlock_fair(state);
+        Ok(true)
+    }
+
+    /// Lets an index that was too large begin again: there may be fewer keys by now.
+    pub fn retry(&self) {
+        // Another index may be locked for long.
+        if !self.is_too_large.load(Ordering::Relaxed) {
+            return;
+        }
+        let state = self.state.upgradable_read();
+        if matches!(state.phase, Phase::TooLarge(_)) {
+            RwLockUpgradableReadGuard::upgrade(state).phase = Phase::New(SavedGraphs::new());
+        }
+    }
+
+    /// Calls `take` with the index, if it has all keys and is not locked for long.
+    pub(crate) fn if_complete<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
+        let state = self.state.try_read_for(SAVE_TIMEOUT)?;
+        matches!(state.phase, Phase::Following).then(|| take(&state.index))
+    }
+
+    fn has_gap(&self, keyspace: &Keyspace) -> bool {
+        let pending = self.pending.lock();
+        pending.has_gap || pending.keyspace != keyspace.number()
+    }
+
+    /// The changes at a moment that the store does not report: expiry, and the writes of a transaction.
+    fn unreported<'a>(
+        &'a self,
+        index: &'a Index,
+        moment: &'a Moment<'_>,
+    ) -> impl Iterator<Item = Changed> + 'a {
+        let (written, database) = (moment.uncommitted.keys(), moment.keyspace.number());
+        let written = written.filter_map(move |write| Changed::of(&self.schema, database, write));
+        written.chain(index.expired(moment.now.0).map(|key| Changed::Key(key.into())))
+    }
+
+    /// Does one step of the scan, or reads up to `most` changed keys. Returns the moment that the index then
+    /// equals, if that was all.
+    fn advance<'m>(
+        &self,
+        state: &mut State,
+        supervisor: &dyn Supervisor<'m>,
+        most: usize,
+    ) -> Result<Option<Moment<'m>>> {
+        let (keyspace, limit) = (supervisor.keyspace(), supervisor.memory_limit());
+        if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
+            return Err(IndexerError::TooLarge { limit });
+        }
+        if self.has_gap(keyspace) {
+            self.begin_scan(state, keyspace);
+            // A write that was not noted may still be applied. A snapshot waits for it.
+            supervisor.store().snapshot()?;
+        }
+        let (mut changes, mut next) = (BTreeSet::new(), None);
+        if let Phase::Scanning(position) = state.phase {
+            next = Some(self.scan(keyspace, position, &mut changes)?);
+        }
+        let most = if next.is_some() { most.min(STEP) } else { most };
+        let mut taken = self.pending.lock().take(most);
+        changes.append(&mut taken);
+        let outcome = self.read_changes(state, supervisor, &mut changes, most);
+        // Writers wait for the lock, so it is released after each.
+        changes.into_iter().for_each(|unread| self.pending.lock().add(unread));
+        let moment = outcome?;
+        match next {
+            Some(Some(position)) => state.phase = Phase::Scanning(position),
+            Some(None) => {
+                state.index.end_loading();
+                state.phase = Phase::Following;
+            }
+            None => {
+                return Ok(
+                    Some(moment).filter(|it| most == usize::MAX && !self.has_gap(it.keyspace))
+                );
+            }
+        }
+        let percent =
+            next.flatten().map_or(100, |it| it.number() * 99 / ScanPosition::LAST.number());
+        self.percent.store(percent as usize, Ordering::Relaxed);
+        Ok(None)
+    }
+
+    /// Empties the index. Its graphs are kept, as building them takes far longer than the scan.
+    fn begin_scan(&self, state: &mut State, keyspace: &Keyspace) {
+        let graphs = match std::mem::replace(&mut state.phase, Phase::Scanning(ScanPosition::START))
+        {
+            Phase::New(graphs) => graphs,
+            Phase::Following => state.index.save_graphs(),
+            Phase::Scanning(_) | Phase::TooLarge(_) => SavedGraphs::new(),
+        };
+        state.index = Index::new(Arc::clone(&self.schema), &graphs);
+        let old = std::mem::replace(&mut *self.pending.lock(), Pending::new(keyspace.number()));
+        // Not under the lock, for which writers wait.
+        drop(old);
+        self.percent.store(0, Ordering::Relaxed);
+        self.is_too_large.store(false, Ordering::Relaxed);
+    }
+
+    /// Adds the next keys that the index covers to `found`. Returns where the scan continues.
+    fn scan(
+        &self,
+        keyspace: &Keyspace,
+        position: ScanPosition,
+        found: &mut BTreeSet<Changed>,
+    ) -> Result<Option<ScanPosition>> {
+        let scanned = keyspace.scan(position, STEP, |entry| {
+            if covers(&self.schema, entry.key) && is_document(self.schema.source, &entry) {
+                found.insert(Changed::Key(entry.key.into()));
+            }
+        })?;
+        scanned.corruption.map_or(Ok(scanned.next), |error| Err(error.into()))
+    }
+
+    /// Reads changed keys into the index, and removes them from `changes`.
+    fn read_changes<'m>(
+        &self,
+        state: &mut State,
+        supervisor: &dyn Supervisor<'m>,
+        changes: &mut BTreeSet<Changed>,
+        most: usize,
+    ) -> Result<Moment<'m>> {
+        let moment = supervisor.moment()?;
+        let mut pending = self.pending.lock();
+        // After `SWAPDB`, other keys are read. A second one must not hide that.
+        pending.has_gap |= pending.keyspace != moment.keyspace.number();
+        drop(pending);
+        if most == usize::MAX {
+            let later = self.pending.lock().copy();
+            changes.extend(later);
+        }
+        changes.extend(self.unreported(&state.index, &moment).take(most));
+        let names = self.schema.needed_fields();
+        while let Some(changed) = changes.first() {
+            supervisor.check()?;
+            if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key)) {
+                let (source, wanted) = (self.schema.source, Wanted::Fields(&names));
+                if !moment.uncommitted.is_empty() {
+                    self.pending.lock().add(Changed::Key(key.as_slice().into()));
+                }
+                state.index.set(&key, moment.document(&key, source, wanted, &mut |_| Ok(()))?);
+                self.count_memory(state, supervisor.memory_limit())?;
+            }
+            changes.pop_first();
+        }
+        self.count_memory(state, supervisor.memory_limit()).map(|()| moment)
+    }
+
+    /// Empties the index if it has grown, and all together exceed the limit.
+    fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
+        let update = |memory: usize| {
+            let growth = memory.wrapping_sub(self.memory.swap(memory, Ordering::Relaxed));
+            self.total_memory.fetch_add(growth, Ordering::Relaxed).wrapping_add(growth)
+        };
+        let (before, memory) = (self.memory.load(Ordering::Relaxed), state.index.memory());
+        if update(memory) <= limit || memory <= before {
+            return Ok(());
+        }
+        let index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
+        *state = State { index, phase: Phase::TooLarge(limit) };
+        self.pending.lock().has_gap = true;
+        self.percent.store(0, Ordering::Relaxed);
+        self.is_too_large.store(true, Ordering::Relaxed);
+        update(0);
+        tracing::error!(index = %self.name.escape_ascii(), limit, "index too large for search-max-memory");
+        Err(IndexerError::TooLarge { limit })
+    }
+}
+
+/// Calls `lock` until it succeeds, or the work must end.
+fn wait_for<G>(supervisor: &dyn Supervisor<'_>, lock: impl Fn() -> Option<G>) -> Result<G> {
+    loop {
+        match lock() {
+            Some(guard) => return Ok(guard),
+            None => supervisor.check()?,
+        }
+    }
+}
+
+impl Drop for LiveIndex {
+    fn drop(&mut self) {
+        self.total_memory.fetch_sub(*self.memory.get_mut(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,90 @@
+//! The keys that have changed since an index read them. Writers add to them while the store is locked.
+
+use std::collections::BTreeSet;
+
+use aryavarth::KeyspaceNumber;
+use aryavarth_search::{Schema, Source};
+use aryavarth_topology::ELEMENTS;
+use aryavarth_topology::reserved::is_reserved;
+use aryavarth_values::elements::{CollectionId, Part};
+
+/// Maximum memory of the pending keys of an index, in bytes. Above it, all keys are read again.
+const MAX_BYTES: usize = 64 << 20;
+/// Memory of a key besides its bytes.
+const OVERHEAD: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Changed {
+    Key(Box<[u8]>),
+    /// An element of a large collection has changed. This element names the key of the collection.
+    Owner(Box<[u8]>),
+}
+
+impl Changed {
+    /// What a write changes for an index on `database`. `None` if it cannot concern the index.
+    pub fn of(
+        schema: &Schema,
+        database: KeyspaceNumber,
+        (keyspace, key): (KeyspaceNumber, &[u8]),
+    ) -> Option<Changed> {
+        if keyspace == ELEMENTS.number && schema.source == Source::Hash {
+            return Some(Changed::Owner(
+                CollectionId::of_element(key)?.key(Part::Owner, &[]).into(),
+            ));
+        }
+        (keyspace == database && covers(schema, key)).then(|| Changed::Key(key.into()))
+    }
+
+    fn memory(&self) -> usize {
+        let (Changed::Key(bytes) | Changed::Owner(bytes)) = self;
+        bytes.len() + OVERHEAD
+    }
+}
+
+pub(crate) fn covers(schema: &Schema, key: &[u8]) -> bool {
+    schema.covers(key) && !is_reserved(key)
+}
+
+#[derive(Debug)]
+pub(crate) struct Pending {
+    /// The keyspace whose keys are noted.
+    pub keyspace: KeyspaceNumber,
+    /// Not a hash table, whose growth would stop the writers.
+    changes: BTreeSet<Changed>,
+    bytes: usize,
+    /// Whether changes are missing, so that the index must begin again.
+    pub has_gap: bool,
+}
+
+impl Pending {
+    pub fn new(keyspace: KeyspaceNumber) -> Pending {
+        Pending { keyspace, changes: BTreeSet::new(), bytes: 0, has_gap: false }
+    }
+
+    pub fn add(&mut self, changed: Changed) {
+        let bytes = changed.memory();
+        self.has_gap |= self.bytes + bytes > MAX_BYTES;
+        if !self.has_gap && self.changes.insert(changed) {
+            self.bytes += bytes;
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Removes up to `most` changes. Removing all takes no time.
+    pub fn take(&mut self, most: usize) -> BTreeSet<Changed> {
+        if most >= self.changes.len() {
+            self.bytes = 0;
+            return std::mem::take(&mut self.changes);
+        }
+        let taken: BTreeSet<_> = (0..most).filter_map(|_| self.changes.pop_first()).collect();
+        self.bytes -= taken.iter().map(Changed::memory).sum::<usize>();
+        taken
+    }
+
+    pub fn copy(&self) -> BTreeSet<Changed> {
+        self.changes.clone()
+    }
+}

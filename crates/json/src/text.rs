@@ -1,0 +1,188 @@
+//! Parses and prints documents.
+
+use std::io::{self, Write};
+
+use serde::{Serialize, Serializer};
+use serde_json::ser::{CompactFormatter, Formatter};
+
+use crate::size::parsed_size;
+use crate::{Budget, JsonError, Value};
+
+/// Maximum length of a printed text, in bytes.
+pub(crate) const MAX_TEXT_LENGTH: usize = 512 << 20;
+
+pub fn parse(text: &[u8]) -> Result<Value, JsonError> {
+    serde_json::from_slice(text).map_err(|error| JsonError::Document(error.to_string()))
+}
+
+pub fn parse_within(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, JsonError> {
+    budget.read(text.len())?;
+    budget.allocate(parsed_size(text))?;
+    parse(text)
+}
+
+/// The compact text, with numbers as Redis prints them.
+pub fn to_text(value: &Value) -> String {
+    let mut text = Vec::new();
+    Layout::default().write(value, &mut text).expect("a vector accepts all bytes");
+    String::from_utf8(text).expect("JSON is UTF-8")
+}
+
+/// What is printed for the paths of a command.
+#[derive(Debug)]
+pub enum Selection<'v> {
+    One(&'v Value),
+    /// Printed as an array.
+    All(Vec<&'v Value>),
+    /// Printed as an object.
+    ByPath(Vec<(&'v str, Selection<'v>)>),
+}
+
+impl Serialize for Selection<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Selection::One(value) => value.serialize(to),
+            Selection::All(values) => values.serialize(to),
+            Selection::ByPath(parts) => to.collect_map(parts.iter().map(|(path, it)| (path, it))),
+        }
+    }
+}
+
+/// What stands between the parts of a text. The default is compact.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Layout<'a> {
+    /// After a line break, once for each level.
+    pub indent: &'a [u8],
+    pub newline: &'a [u8],
+    /// After the colon of a member.
+    pub space: &'a [u8],
+}
+
+impl Layout<'_> {
+    pub fn print(
+        self,
+        what: &Selection<'_>,
+        budget: &mut Budget<'_>,
+    ) -> Result<Vec<u8>, JsonError> {
+        let mut output = Output { text: Vec::new(), budget, refusal: None };
+        let written = self.write(what, &mut output);
+        written.map(|()| output.text).map_err(|_| output.refusal.unwrap_or(JsonError::Refused))
+    }
+
+    fn write(self, what: &impl Serialize, to: impl Write) -> serde_json::Result<()> {
+        let printer = Printer { layout: self, level: 0, is_empty: true };
+        what.serialize(&mut serde_json::Serializer::with_formatter(to, printer))
+    }
+}
+
+/// As [`to_text`], within a budget.
+pub fn print(value: &Value, budget: &mut Budget<'_>) -> Result<Vec<u8>, JsonError> {
+    Layout::default().print(&Selection::One(value), budget)
+}
+
+struct Output<'b, 'g> {
+    text: Vec<u8>,
+    budget: &'b mut Budget<'g>,
+    refusal: Option<JsonError>,
+}
+
+impl Output<'_, '_> {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), JsonError> {
+        if self.text.len() + bytes.len() > MAX_TEXT_LENGTH {
+            return Err(JsonError::LongText);
+        }
+        self.budget.spend(1)?;
+        self.budget.reserve(&mut self.text, bytes.len())?;
+        self.text.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+impl Write for Output<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes).map(|()| bytes.len()).map_err(|refusal| {
+            self.refusal = Some(refusal);
+            io::ErrorKind::Other.into()
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct Printer<'a> {
+    layout: Layout<'a>,
+    level: usize,
+    /// Whether the open array or object has no element yet.
+    is_empty: bool,
+}
+
+impl Printer<'_> {
+    fn break_line<W: ?Sized + Write>(&self, to: &mut W) -> io::Result<()> {
+        to.write_all(self.layout.newline)?;
+        if self.layout.indent.is_empty() {
+            return Ok(());
+        }
+        (0..self.level).try_for_each(|_| to.write_all(self.layout.indent))
+    }
+
+    fn open<W: ?Sized + Write>(&mut self, to: &mut W, bracket: &[u8]) -> io::Result<()> {
+        (self.level, self.is_empty) = (self.level + 1, true);
+        to.write_all(bracket)
+    }
+
+    fn begin_element<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_empty) {
+            to.write_all(b",")?;
+        }
+        self.break_line(to)
+    }
+
+    fn close<W: ?Sized + Write>(&mut self, to: &mut W, bracket: &[u8]) -> io::Result<()> {
+        self.level -= 1;
+        if !std::mem::take(&mut self.is_empty) {
+            self.break_line(to)?;
+        }
+        to.write_all(bracket)
+    }
+}
+
+impl Formatter for Printer<'_> {
+    /// Redis writes an exponent without `+`.
+    fn write_f64<W: ?Sized + Write>(&mut self, to: &mut W, number: f64) -> io::Result<()> {
+        let mut digits = io::Cursor::new([0; 32]);
+        CompactFormatter.write_f64(&mut digits, number)?;
+        let digits = &digits.get_ref()[..digits.position() as usize];
+        digits.split(|byte| *byte == b'+').try_for_each(|part| to.write_all(part))
+    }
+
+    fn begin_array<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        self.open(to, b"[")
+    }
+
+    fn begin_array_value<W: ?Sized + Write>(&mut self, to: &mut W, _: bool) -> io::Result<()> {
+        self.begin_element(to)
+    }
+
+    fn end_array<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        self.close(to, b"]")
+    }
+
+    fn begin_object<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        self.open(to, b"{")
+    }
+
+    fn begin_object_key<W: ?Sized + Write>(&mut self, to: &mut W, _: bool) -> io::Result<()> {
+        self.begin_element(to)
+    }
+
+    fn begin_object_value<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        to.write_all(b":")?;
+        to.write_all(self.layout.space)
+    }
+
+    fn end_object<W: ?Sized + Write>(&mut self, to: &mut W) -> io::Result<()> {
+        self.close(to, b"}")
+    }
+}

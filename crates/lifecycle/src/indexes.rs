@@ -1,0 +1,189 @@
+//! Search indexes of our site. After each event, their answers must be those of brute force.
+//!
+//! The model has no search, but it gets the libraries that store the definitions. So these must survive each
+//! event, also if the data comes back from a Redis. Only after a flush they are created again.
+//!
+//! Without its module the model has no JSON, so our site gets some documents of its own, as it gets
+//! [filters](crate::filters).
+
+use std::collections::BTreeMap;
+
+use aryavarth_resp::Value;
+
+use crate::client::{Client, Words, text, words, words_with};
+use crate::failure::{Result, fault, retry};
+use crate::script::Step;
+use crate::world::World;
+
+const DEFINITIONS: [&str; 3] = [
+    "FT._CREATEIFNX hashes SCHEMA m1 TAG m2 TEXT count NUMERIC a NUMERIC \
+     vector VECTOR HNSW 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2",
+    "FT._CREATEIFNX json ON JSON SCHEMA $.id AS id NUMERIC",
+    "FT._ALIASADDIFNX documents json",
+];
+/// The fields of [`Hash`].
+const FIELDS: &str = "m1 m2 count a vector";
+const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json", "{c}own-json"];
+/// The vector whose neighbours are searched.
+const CENTER: &str = "ab";
+
+/// Whether the model lacks this key on purpose.
+pub fn is_own(key: &[u8]) -> bool {
+    OWN_DOCUMENTS.iter().any(|name| name.as_bytes() == key)
+}
+
+/// Whether this library is a definition. A Redis lists it, and our servers do not.
+pub fn is_definition(library: &str) -> bool {
+    library.starts_with("aryavarth_index_")
+}
+
+/// The member `id` of each JSON document.
+type Documents = BTreeMap<String, f64>;
+
+#[derive(Default)]
+pub struct Indexes {
+    own_documents: Documents,
+    steps: usize,
+}
+
+struct Hash {
+    key: String,
+    tags: Vec<u8>,
+    text: Vec<u8>,
+    count: Option<f64>,
+    /// The field that the family `soon` lets expire.
+    expiring: Option<f64>,
+    /// The squared distance of its vector from [`CENTER`].
+    distance: Option<i64>,
+}
+
+impl Indexes {
+    /// Changes the own documents, or removes them if they cannot survive the step.
+    pub fn prepare(&mut self, world: &World<'_>, step: &Step) -> Result {
+        if self.steps == 0 {
+            define(world)?;
+        }
+        self.steps += 1;
+        let mut commands = Vec::new();
+        for (at, key) in OWN_DOCUMENTS.into_iter().enumerate() {
+            let id = (self.steps + at) % OWN_DOCUMENTS.len();
+            if id == 0 || !step.keeps_own_keys() {
+                let removal = words(&format!("UNLINK {key}"));
+                commands.extend(self.own_documents.remove(key).map(|_| removal));
+            } else {
+                self.own_documents.insert(key.to_owned(), id as f64);
+                commands.push(words(&format!("JSON.SET {key} $ {{\"id\":{id}}}")));
+            }
+        }
+        world.site.endpoint().connect()?.require(&commands).map(drop)
+    }
+
+    /// Called after `World::check`, which waits for short deadlines.
+    pub fn check(&self, world: &World<'_>, step: &Step) -> Result {
+        if step.lines.iter().any(|line| line.contains("FLUSH")) {
+            define(world)?;
+        }
+        let (hashes, mut documents) = read(&mut Client::connect(world.model.port)?)?;
+        documents.extend(self.own_documents.clone());
+        let (searches, wanted): (Vec<Words>, Vec<_>) =
+            searches(&hashes, &documents).into_iter().unzip();
+        let found = retry("the searches", || world.site.endpoint().connect()?.require(&searches))?;
+        for ((search, mut wanted), found) in searches.iter().zip(wanted).zip(found) {
+            let mut found: Vec<String> = found.elements().iter().skip(1).map(row).collect();
+            // Keys with equal distances have no order, so only the distances are compared.
+            if search.contains(&b"RETURN".to_vec()) {
+                found = found.into_iter().skip(1).step_by(2).collect();
+            } else {
+                found.sort();
+                wanted.sort();
+            }
+            if found != wanted {
+                let query = search[2].escape_ascii();
+                return fault(format!("search for {query}: wanted {wanted:?}, found {found:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn define(world: &World<'_>) -> Result {
+    let dump = retry("the definitions", || {
+        let mut client = world.site.endpoint().connect()?;
+        DEFINITIONS.iter().try_for_each(|line| client.call(line).map(drop))?;
+        client.call("FUNCTION DUMP")
+    })?;
+    let restore = words_with("FUNCTION RESTORE ? REPLACE", dump.bytes().unwrap_or_default());
+    Client::connect(world.model.port)?.require(&[restore]).map(drop)
+}
+
+/// A key, or the last value of a list of fields.
+fn row(reply: &Value) -> String {
+    text(reply.elements().last().unwrap_or(reply))
+}
+
+/// Each search, with its keys or its distances.
+fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(Words, Vec<String>)> {
+    let search = |index: &str, query: &str, options: &str| {
+        let line = format!("FT.SEARCH {index} ? {options} LIMIT 0 10000 DIALECT 2 TIMEOUT 0");
+        words_with(&line, query.as_bytes())
+    };
+    let of_hashes = |query, matches: &dyn Fn(&Hash) -> bool| {
+        let keys = hashes.iter().filter(|it| matches(it)).map(|it| it.key.clone());
+        (search("hashes", query, "NOCONTENT"), keys.collect())
+    };
+    let of_documents = |query, least: f64| {
+        let keys = documents.iter().filter(|(_, id)| **id >= least).map(|(key, _)| key.clone());
+        (search("documents", query, "NOCONTENT"), keys.collect())
+    };
+    let mut distances: Vec<i64> = hashes.iter().filter_map(|it| it.distance).collect();
+    distances.sort_unstable();
+    let nearest = format!("PARAMS 2 center {CENTER} SORTBY distance RETURN 1 distance");
+    vec![
+        of_hashes("*", &|_| true),
+        of_hashes("@m1:{ann}", &|it| has(&it.tags, b"ann")),
+        of_hashes("@m2:fox", &|it| has(&it.text, b"fox")),
+        of_hashes("@count:[1 5] | -@m1:{12}", &|it| {
+            it.count.is_some_and(|count| (1.0..=5.0).contains(&count)) || !has(&it.tags, b"12")
+        }),
+        of_hashes("@a:[-inf +inf]", &|it| it.expiring.is_some()),
+        (
+            search("hashes", "*=>[KNN 3 @vector $center AS distance]", &nearest),
+            distances.iter().take(3).map(i64::to_string).collect(),
+        ),
+        of_documents("*", 0.0),
+        of_documents("@id:[2 +inf]", 2.0),
+    ]
+}
+
+/// Commas separate both the tags and the words in `commands.txt`.
+fn has(list: &[u8], word: &[u8]) -> bool {
+    list.split(|byte| *byte == b',').any(|it| it == word)
+}
+
+/// The hashes and the JSON documents in database 0 of the model.
+fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
+    let keys = model.call("KEYS *")?;
+    let each = |line: &str| -> Vec<Words> {
+        keys.elements().iter().filter_map(|key| Some(words_with(line, key.bytes()?))).collect()
+    };
+    let number = |value: &Value| value.text()?.parse::<f64>().ok();
+    let bytes = |value: &Value| value.bytes().unwrap_or_default().to_vec();
+    let (mut hashes, mut documents) = (Vec::new(), Documents::new());
+    // Keys of other types give errors.
+    let fields = model.pipeline(&each(&format!("HMGET ? {FIELDS}")))?;
+    let ids = model.pipeline(&each("JSON.GET ? .id"))?;
+    for ((key, fields), id) in keys.elements().iter().zip(fields).zip(ids) {
+        documents.extend(number(&id).map(|id| (text(key), id)));
+        let [tags, words, count, expiring, vector] = fields.elements() else { continue };
+        let square = |(one, other): (&u8, u8)| i64::from(one.abs_diff(other)).pow(2);
+        hashes.push(Hash {
+            key: text(key),
+            tags: bytes(tags),
+            text: bytes(words),
+            count: number(count),
+            expiring: number(expiring),
+            distance: vector.bytes().map(|it| it.iter().zip(CENTER.bytes()).map(square).sum()),
+        });
+    }
+    Ok((hashes, documents))
+}

@@ -1,0 +1,246 @@
+//! The steps of `FT.AGGREGATE`. Rows pass them one by one, and only groups and sorts keep any.
+
+mod expression;
+mod functions;
+mod reducer;
+mod time;
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub(crate) use self::expression::Expression;
+use self::reducer::Accumulator;
+pub(crate) use self::reducer::Reducer;
+use crate::budget::Budget;
+use crate::error::Result;
+use crate::request::Cursor;
+use crate::row::{Direction, Found, Row, Value};
+
+#[derive(Debug)]
+pub struct Aggregation {
+    pub(crate) steps: Vec<Step>,
+    pub(crate) cursor: Option<Cursor>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Apply(Expression, Vec<u8>),
+    Filter(Expression),
+    Group(Vec<Vec<u8>>, Vec<Reducer>),
+    /// The keys, and how many rows are kept.
+    Sort(Vec<(Vec<u8>, Direction)>, usize),
+    Limit(Range<usize>),
+}
+
+/// The name in `@name`.
+pub(crate) fn property(word: &[u8]) -> Vec<u8> {
+    word.strip_prefix(b"@").unwrap_or(word).to_vec()
+}
+
+impl Aggregation {
+    /// Number of documents after which no further one changes the result.
+    pub(crate) fn needed_rows(&self) -> usize {
+        match self.steps.iter().find(|step| !matches!(step, Step::Apply(..))) {
+            Some(Step::Limit(window)) => window.end,
+            _ => usize::MAX,
+        }
+    }
+}
+
+impl Step {
+    /// The properties that it reads.
+    pub fn inputs(&self) -> Vec<&[u8]> {
+        match self {
+            Step::Apply(expression, _) | Step::Filter(expression) => expression.properties(),
+            Step::Group(keys, reducers) => keys
+                .iter()
+                .map(Vec::as_slice)
+                .chain(reducers.iter().flat_map(Reducer::inputs))
+                .collect(),
+            Step::Sort(keys, _) => keys.iter().map(|(name, _)| &**name).collect(),
+            Step::Limit(_) => Vec::new(),
+        }
+    }
+}
+
+/// A value as the key of a map.
+#[derive(Clone)]
+struct Ordered(Value);
+
+impl Ord for Ordered {
+    fn cmp(&self, other: &Ordered) -> Ordering {
+        self.0.compare(&other.0)
+    }
+}
+
+impl PartialOrd for Ordered {
+    fn partial_cmp(&self, other: &Ordered) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Ordered {
+    fn eq(&self, other: &Ordered) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Ordered {}
+
+/// What a step remembers.
+#[derive(Default)]
+struct State {
+    /// Number of rows that it has passed on.
+    passed: u64,
+    seen: usize,
+    rows: Vec<Row>,
+    /// The groups, numbered in the order of their first rows.
+    numbers: BTreeMap<Vec<Ordered>, usize>,
+    groups: Vec<Vec<Accumulator>>,
+}
+
+pub(crate) struct Pipeline<'p> {
+    steps: &'p [Step],
+    states: Vec<State>,
+    results: Vec<Row>,
+    budget: &'p Budget<'p>,
+}
+
+impl<'p> Pipeline<'p> {
+    pub fn new(steps: &'p [Step], budget: &'p Budget<'p>) -> Pipeline<'p> {
+        let states = steps.iter().map(|_| State::default()).collect();
+        Pipeline { steps, states, results: Vec::new(), budget }
+    }
+
+    pub fn push(&mut self, row: Row) -> Result<()> {
+        self.push_from(0, row)
+    }
+
+    fn push_from(&mut self, first: usize, mut row: Row) -> Result<()> {
+        let budget = self.budget;
+        for (step, state) in self.steps.iter().zip(&mut self.states).skip(first) {
+            budget.work(1 + row.fields.len() / 16)?;
+            state.seen += 1;
+            match step {
+                Step::Apply(expression, name) => {
+                    budget.work(expression.cost(&row)?)?;
+                    row.set(name, expression.evaluate(&row)?);
+                    // The row must fit, although it counts only once it is kept.
+                    budget.charge(row.memory()).map(|()| budget.release(row.memory()))?;
+                }
+                Step::Filter(expression) => {
+                    budget.work(expression.cost(&row)?)?;
+                    if !expression.evaluate(&row)?.is_true() {
+                        return Ok(());
+                    }
+                }
+                Step::Limit(window) if window.contains(&(state.seen - 1)) => {}
+                Step::Limit(_) => return Ok(()),
+                Step::Group(keys, reducers) => return state.group(keys, reducers, &row, budget),
+                Step::Sort(keys, most) => {
+                    budget.charge(row.memory())?;
+                    state.rows.push(row);
+                    if state.rows.len() / 2 > *most {
+                        state.sort(keys, *most, budget);
+                    }
+                    return Ok(());
+                }
+            }
+            state.passed += 1;
+        }
+        budget.charge(row.memory())?;
+        self.results.push(row);
+        Ok(())
+    }
+
+    /// Ends the groups and sorts. `total` is the number of documents that match the query.
+    pub fn finish(mut self, mut total: u64) -> Result<Found> {
+        for (number, step) in self.steps.iter().enumerate() {
+            let mut state = std::mem::take(&mut self.states[number]);
+            match step {
+                Step::Filter(_) => total = state.passed,
+                Step::Group(keys, reducers) => {
+                    total = state.groups.len() as u64;
+                    state.end_groups(keys, reducers, self.budget)?;
+                }
+                Step::Sort(keys, most) => state.sort(keys, *most, self.budget),
+                Step::Apply(..) | Step::Limit(_) => {}
+            }
+            for row in state.rows {
+                self.budget.release(row.memory());
+                self.push_from(number + 1, row)?;
+            }
+        }
+        Ok(Found { total, rows: self.results })
+    }
+}
+
+impl State {
+    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize, budget: &Budget<'_>) {
+        self.rows.sort_by(|one, other| {
+            let mut by_key =
+                keys.iter().map(|(name, it)| it.compare(one.get(name), other.get(name)));
+            by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
+        });
+        let dropped = self.rows.drain(most.min(self.rows.len())..);
+        budget.release(dropped.map(|row| row.memory()).sum());
+    }
+
+    /// Adds a row to its group. With lists as keys, it belongs to each combination of their items.
+    fn group(
+        &mut self,
+        names: &[Vec<u8>],
+        reducers: &[Reducer],
+        row: &Row,
+        budget: &Budget<'_>,
+    ) -> Result<()> {
+        let choices = names.iter().map(|name| match row.get(name) {
+            Value::List(items) if !items.is_empty() => &items[..],
+            value => std::slice::from_ref(value),
+        });
+        let choices: Vec<&[Value]> = choices.collect();
+        let combinations = choices.iter().fold(1_usize, |all, it| all.saturating_mul(it.len()));
+        for mut combination in 0..combinations {
+            budget.work(1 + names.len() + reducers.len())?;
+            let mut key = Vec::new();
+            for items in &choices {
+                budget.charge(items[combination % items.len()].memory())?;
+                key.push(Ordered(items[combination % items.len()].clone()));
+                combination /= items.len();
+            }
+            let bytes = key.iter().map(|value| value.0.memory()).sum();
+            let number = *self.numbers.entry(key).or_insert(self.groups.len());
+            if number == self.groups.len() {
+                budget.charge(size_of::<Row>() + reducers.len() * size_of::<Accumulator>())?;
+                self.groups.push(reducers.iter().map(|_| Accumulator::default()).collect());
+            } else {
+                budget.release(bytes);
+            }
+            for (reducer, accumulator) in reducers.iter().zip(&mut self.groups[number]) {
+                reducer.add(accumulator, row, budget)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn end_groups(
+        &mut self,
+        names: &[Vec<u8>],
+        reducers: &[Reducer],
+        budget: &Budget<'_>,
+    ) -> Result<()> {
+        self.rows.resize_with(self.groups.len(), Row::default);
+        for (key, number) in std::mem::take(&mut self.numbers) {
+            let accumulators = std::mem::take(&mut self.groups[number]);
+            let results =
+                reducers.iter().zip(accumulators).map(|(it, all)| (&it.name, it.result(all)));
+            let row = &mut self.rows[number];
+            let keys = names.iter().zip(key.into_iter().map(|value| value.0));
+            keys.chain(results).for_each(|(name, value)| row.set(name, value));
+            budget.charge(row.memory())?;
+            budget.work(1 + row.fields.len())?;
+        }
+        Ok(())
+    }
+}

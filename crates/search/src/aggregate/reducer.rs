@@ -1,0 +1,178 @@
+//! The functions of `REDUCE`.
+
+use std::collections::BTreeMap;
+
+use super::{Ordered, property};
+use crate::budget::Budget;
+use crate::error::{Result, SearchError, invalid, quoted};
+use crate::row::{Direction, Row, Value};
+use crate::words::{Words, bad};
+
+#[derive(Debug)]
+pub(crate) struct Reducer {
+    /// The name of the result.
+    pub name: Vec<u8>,
+    function: Function,
+    /// `None` for `COUNT`.
+    input: Option<Vec<u8>>,
+}
+
+#[derive(Debug)]
+enum Function {
+    Count,
+    CountDistinct,
+    Sum,
+    Min,
+    Max,
+    Average,
+    Deviation,
+    Quantile(f64),
+    ToList,
+    /// With the property by which rows are sorted.
+    FirstValue(Option<(Vec<u8>, Direction)>),
+    RandomSample(usize),
+}
+
+/// What a reducer remembers of one group.
+#[derive(Default)]
+pub(super) struct Accumulator {
+    count: usize,
+    /// The sum, the minimum or the maximum.
+    number: f64,
+    values: Vec<Value>,
+    /// Numbered in the order of their first occurrence.
+    distinct: BTreeMap<Ordered, usize>,
+}
+
+impl Reducer {
+    /// Parses `function count argument … [AS name]`.
+    pub fn parse(words: &mut Words<'_>) -> Result<Reducer> {
+        let name = quoted(words.value("REDUCE")?).to_ascii_uppercase();
+        let all = words.list(&name)?;
+        let mut list = all;
+        let input = (name != "COUNT").then(|| list.value(&name).map(property)).transpose()?;
+        let function = match name.as_str() {
+            "COUNT" => Function::Count,
+            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Function::CountDistinct,
+            "SUM" => Function::Sum,
+            "MIN" => Function::Min,
+            "MAX" => Function::Max,
+            "AVG" => Function::Average,
+            "STDDEV" => Function::Deviation,
+            "TOLIST" => Function::ToList,
+            "QUANTILE" => match list.number(&name)? {
+                part @ 0.0..=1.0 => Function::Quantile(part),
+                _ => return Err(invalid("Percentage must be between 0.0 and 1.0")),
+            },
+            "FIRST_VALUE" if list.take("BY") => {
+                let by = property(list.value("BY")?);
+                let is_ascending = list.take("ASC") || !list.take("DESC");
+                let direction =
+                    if is_ascending { Direction::Ascending } else { Direction::Descending };
+                Function::FirstValue(Some((by, direction)))
+            }
+            "FIRST_VALUE" => Function::FirstValue(None),
+            "RANDOM_SAMPLE" => Function::RandomSample(list.number(&name)?),
+            "COLLECT" => return Err(SearchError::Unsupported(name)),
+            _ => return Err(invalid(format!("No such reducer: {name}"))),
+        };
+        if list.peek().is_some() {
+            return Err(bad(&name, "Too many arguments"));
+        }
+        let name = match words.take("AS") {
+            true => words.value("AS")?.to_vec(),
+            false => {
+                let arguments = all.0.iter().map(property).collect::<Vec<_>>().join(&b',');
+                [b"__generated_alias", name.as_bytes(), &arguments].concat().to_ascii_lowercase()
+            }
+        };
+        Ok(Reducer { name, function, input })
+    }
+
+    pub fn inputs(&self) -> impl Iterator<Item = &[u8]> {
+        let by =
+            if let Function::FirstValue(Some((by, _))) = &self.function { Some(by) } else { None };
+        self.input.iter().chain(by).map(Vec::as_slice)
+    }
+
+    pub(super) fn add(&self, all: &mut Accumulator, row: &Row, budget: &Budget<'_>) -> Result<()> {
+        let value = self.input.as_ref().map_or(&Value::Null, |name| row.get(name));
+        let kept = |value: &Value| budget.charge(value.memory()).map(|()| value.clone());
+        match (&self.function, value.number()) {
+            (Function::Count, _) => {}
+            (Function::FirstValue(by), _) => {
+                let key = by.as_ref().map_or(&Value::Null, |(name, _)| row.get(name));
+                let is_first = match (by, all.values.get(1)) {
+                    (_, None) => true,
+                    (Some((_, direction)), Some(best)) => direction.compare(key, best).is_lt(),
+                    (None, Some(_)) => false,
+                };
+                if is_first {
+                    budget.release(all.values.iter().map(Value::memory).sum());
+                    all.values = vec![kept(value)?, kept(key)?];
+                }
+            }
+            _ if *value == Value::Null => return Ok(()),
+            (Function::CountDistinct | Function::ToList, _) => {
+                let items = if let Value::List(items) = value {
+                    items
+                } else {
+                    std::slice::from_ref(value)
+                };
+                for item in items {
+                    let count = all.distinct.len();
+                    if *all.distinct.entry(Ordered(kept(item)?)).or_insert(count) < count {
+                        budget.release(item.memory());
+                    }
+                }
+            }
+            // Algorithm R (Vitter, "Random sampling with a reservoir", 1985).
+            (Function::RandomSample(size), _) if all.count < *size => all.values.push(kept(value)?),
+            (Function::RandomSample(_), _) => {
+                if let Some(replaced) = all.values.get_mut(fastrand::usize(..=all.count)) {
+                    budget.release(std::mem::replace(replaced, kept(value)?).memory());
+                }
+            }
+            (_, None) => return Ok(()),
+            (Function::Min | Function::Max, Some(number)) if all.count == 0 => all.number = number,
+            (Function::Min, Some(number)) => all.number = all.number.min(number),
+            (Function::Max, Some(number)) => all.number = all.number.max(number),
+            (Function::Sum | Function::Average, Some(number)) => all.number += number,
+            (Function::Deviation | Function::Quantile(_), Some(number)) => {
+                all.values.push(kept(&Value::Number(number))?);
+            }
+        }
+        all.count += 1;
+        Ok(())
+    }
+
+    pub(super) fn result(&self, all: Accumulator) -> Value {
+        let Accumulator { count, number, mut values, distinct } = all;
+        Value::Number(match self.function {
+            Function::Count => count as f64,
+            Function::CountDistinct => distinct.len() as f64,
+            Function::ToList => {
+                let mut items: Vec<_> = distinct.into_iter().collect();
+                items.sort_by_key(|(_, place)| *place);
+                return Value::List(items.into_iter().map(|(value, _)| value.0).collect());
+            }
+            Function::FirstValue(_) => return values.into_iter().next().unwrap_or_default(),
+            Function::RandomSample(_) => return Value::List(values),
+            Function::Min if count == 0 => f64::INFINITY,
+            Function::Max if count == 0 => f64::NEG_INFINITY,
+            Function::Deviation if count < 2 => 0.0,
+            _ if count == 0 => f64::NAN,
+            Function::Sum | Function::Min | Function::Max => number,
+            Function::Average => number / count as f64,
+            Function::Deviation => {
+                let numbers = || values.iter().filter_map(Value::number);
+                let mean = numbers().sum::<f64>() / count as f64;
+                (numbers().map(|it| (it - mean).powi(2)).sum::<f64>() / (count - 1) as f64).sqrt()
+            }
+            Function::Quantile(part) => {
+                let place = ((part * count as f64).ceil() as usize).clamp(1, count) - 1;
+                return values.select_nth_unstable_by(place, Value::compare).1.clone();
+            }
+        })
+    }
+}

@@ -1,0 +1,67 @@
+//! The functions on times, which are seconds since 1970 in UTC.
+
+use std::fmt::Write;
+
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+
+use super::functions::Arguments;
+use crate::row::Value;
+
+/// Maximum length of a format of `strftime`, in bytes.
+const LONGEST_FORMAT: usize = 1024;
+
+fn time(arguments: Arguments<'_>) -> Option<DateTime<Utc>> {
+    DateTime::from_timestamp(arguments[0].number().filter(|it| *it >= 0.0)? as i64, 0)
+}
+
+fn seconds(time: NaiveDateTime) -> Value {
+    Value::Number(time.and_utc().timestamp() as f64)
+}
+
+pub(super) fn format(arguments: Arguments<'_>) -> Option<Value> {
+    let pattern = arguments.get(1).map_or(Some(b"%FT%TZ".into()), |pattern| pattern.text())?;
+    let pattern = str::from_utf8(&pattern).ok().filter(|it| it.len() <= LONGEST_FORMAT)?;
+    let mut text = String::new();
+    write!(text, "{}", time(arguments)?.format(pattern)).ok()?;
+    Some(Value::Text(text.into()))
+}
+
+pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
+    let (text, pattern) = (arguments[0].text()?, arguments[1].text()?);
+    let (text, pattern) = (str::from_utf8(&text).ok()?, str::from_utf8(&pattern).ok()?);
+    let midnight = |_| NaiveDate::parse_from_str(text, pattern).map(NaiveDateTime::from);
+    NaiveDateTime::parse_from_str(text, pattern).or_else(midnight).ok().map(seconds)
+}
+
+/// The start of the span of so many seconds.
+pub(super) fn rounded(arguments: Arguments<'_>, span: i64) -> Option<Value> {
+    Some(Value::Number((time(arguments)?.timestamp() / span * span) as f64))
+}
+
+/// The start of the month.
+pub(super) fn month(arguments: Arguments<'_>) -> Option<Value> {
+    Some(seconds(time(arguments)?.date_naive().with_day(1)?.and_time(NaiveTime::MIN)))
+}
+
+/// Sunday is 0.
+pub(super) fn day_of_week(arguments: Arguments<'_>) -> Option<Value> {
+    Some(Value::Number(time(arguments)?.weekday().num_days_from_sunday().into()))
+}
+
+pub(super) fn day_of_month(arguments: Arguments<'_>) -> Option<Value> {
+    Some(Value::Number(time(arguments)?.day().into()))
+}
+
+/// The first one is 0.
+pub(super) fn day_of_year(arguments: Arguments<'_>) -> Option<Value> {
+    Some(Value::Number(time(arguments)?.ordinal0().into()))
+}
+
+/// January is 0.
+pub(super) fn month_of_year(arguments: Arguments<'_>) -> Option<Value> {
+    Some(Value::Number(time(arguments)?.month0().into()))
+}
+
+pub(super) fn year(arguments: Arguments<'_>) -> Option<Value> {
+    Some(Value::Number(time(arguments)?.year().into()))
+}

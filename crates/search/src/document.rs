@@ -1,0 +1,320 @@
+//! Turns the content of a key into the values of the fields of a schema.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
+
+use aryavarth_json::{Budget, Value as Json};
+use aryavarth_values::geo::Point;
+
+use crate::error::quoted;
+use crate::row::{Row, Value};
+use crate::schema::{Field, FieldKind, Flag, Schema, Selector, Source, VectorField};
+use crate::text::{self, Language, lower_case};
+use crate::words::parse_number;
+
+/// Maximum length of a word or a tag, in bytes. Patterns are compared with each.
+const LONGEST_TERM: usize = 1 << 20;
+/// Maximum length of all indexed values of a key, in bytes. Indexing needs many times as much memory, and
+/// many fields can have the same value.
+const MAX_INDEXED: usize = 16 << 20;
+/// By how many bytes the matches of a path may be longer than their document.
+const MAX_REPEATED: usize = 16 << 20;
+/// Maximum memory of a parsed JSON document, in bytes.
+const LARGEST_TREE: usize = 256 << 20;
+/// The steps that the paths in a document may take: so many, and some more for each byte.
+const FREE_STEPS: usize = 1_000_000;
+const STEPS_OF_BYTE: usize = 16;
+
+/// Why a document does not fit its schema.
+type Extracted<T> = Result<T, String>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    Hash(Vec<(Vec<u8>, Vec<u8>)>),
+    /// The text of the document.
+    Json(Vec<u8>),
+}
+
+/// A key as the store has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub content: Content,
+    /// Of results with the same rank, the one with the lower number is first.
+    pub order: u64,
+    /// When the key or one of its fields expires next. The key must be read again then.
+    pub deadline: Option<u64>,
+    /// The hash slot of the key.
+    pub slot: u16,
+}
+
+/// The values of one field.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Values {
+    Missing,
+    /// The words of each text, or a list with the tags.
+    Terms(Vec<Vec<Vec<u8>>>),
+    Numbers(Vec<f64>),
+    Points(Vec<Point>),
+    Vectors(Vec<Vec<f32>>),
+}
+
+/// All that an index keeps of a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Document {
+    /// For each field: its values, and the text by which it is sorted if it is `SORTABLE`.
+    pub fields: Vec<(Values, Option<Vec<u8>>)>,
+    pub language: Language,
+    pub score: f64,
+}
+
+/// How a value of a JSON document is returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JsonForm {
+    /// The first match. A string has no quotes.
+    First,
+    /// An array of all matches, from dialect 3 on.
+    All,
+}
+
+/// A content whose JSON is parsed when a path needs it.
+pub(crate) struct Opened {
+    pub content: Content,
+    parsed: OnceCell<Extracted<Json>>,
+    /// What is left for all paths in this document. A search cannot end within one.
+    steps: RefCell<Budget<'static>>,
+    /// Why a path could not be followed, so that a value is missing.
+    pub failure: OnceCell<String>,
+}
+
+impl Content {
+    pub fn source(&self) -> Source {
+        if matches!(self, Content::Hash(_)) { Source::Hash } else { Source::Json }
+    }
+}
+
+impl Opened {
+    pub fn new(content: Content) -> Opened {
+        let length = if let Content::Json(text) = &content { text.len() } else { 0 };
+        let steps = RefCell::new(Budget::of_steps(FREE_STEPS + STEPS_OF_BYTE * length));
+        Opened { content, parsed: OnceCell::new(), steps, failure: OnceCell::new() }
+    }
+
+    fn field(&self, selector: &Selector) -> Option<&[u8]> {
+        let Content::Hash(fields) = &self.content else { return None };
+        fields.iter().find(|(name, _)| *name == selector.text).map(|(_, value)| &**value)
+    }
+
+    fn matches(&self, selector: &Selector) -> Extracted<Vec<&Json>> {
+        let (Content::Json(text), Some(path)) = (&self.content, &selector.path) else {
+            return Ok(Vec::new());
+        };
+        let root = self.parsed.get_or_init(|| {
+            // A value takes fewer than 256 bytes for each byte of its text.
+            if text.len() > LARGEST_TREE / 256 {
+                check_length(aryavarth_json::parsed_size(text), LARGEST_TREE)?;
+            }
+            aryavarth_json::parse(text).map_err(|error| error.to_string())
+        });
+        let matches = root.as_ref().map_err(String::clone).and_then(|root| {
+            let found = path.select_within(root, &mut self.steps.borrow_mut());
+            found.map_err(|error| error.to_string())
+        });
+        matches.inspect_err(|why| _ = self.failure.set(why.clone()))
+    }
+
+    /// The text of an array with these matches. A path can match a large value many times.
+    fn list(&self, matches: &[&Json]) -> Option<String> {
+        let whole = if let Content::Json(text) = &self.content { text.len() } else { 0 };
+        let mut list = "[".to_owned();
+        for (number, found) in matches.iter().enumerate() {
+            list.extend((number > 0).then_some(','));
+            list += &aryavarth_json::to_text(found);
+            let checked = check_length(list.len(), whole + MAX_REPEATED);
+            checked.map_err(|why| self.failure.set(why)).ok()?;
+        }
+        Some(list + "]")
+    }
+
+    /// The value that clients get. `None` if the document has none.
+    pub fn value(&self, selector: &Selector, form: JsonForm) -> Option<Value> {
+        if let (Content::Json(text), b"$") = (&self.content, &*selector.text) {
+            let list = || [b"[", &**text, b"]"].concat();
+            return Some(Value::Text(if form == JsonForm::All { list() } else { text.clone() }));
+        }
+        if let Some(value) = self.field(selector) {
+            return Some(Value::Text(value.to_vec()));
+        }
+        let matches = self.matches(selector).ok()?;
+        let text = match (*matches.first()?, form) {
+            (_, JsonForm::All) => self.list(&matches)?,
+            (Json::Null, _) => return Some(Value::Null),
+            (Json::Bool(yes), _) => u8::from(*yes).to_string(),
+            (Json::String(text), _) => text.clone(),
+            (number @ Json::Number(_), _) => {
+                let text = aryavarth_json::to_text(number);
+                text.strip_suffix(".0").unwrap_or(&text).to_owned()
+            }
+            (other, _) => aryavarth_json::to_text(other),
+        };
+        Some(Value::Text(text.into_bytes()))
+    }
+
+    /// The texts, tags, numbers or places of a field. `None` if the document lacks the field.
+    fn scalars(&self, field: &Field, length: &mut Length) -> Extracted<Option<Vec<Vec<u8>>>> {
+        if let Some(value) = self.field(&field.selector) {
+            length.add(value.len())?;
+            return Ok(Some(vec![value.to_vec()]));
+        }
+        let matches = self.matches(&field.selector)?;
+        let items = matches.iter().flat_map(|found| match found {
+            Json::Array(items) => &items[..],
+            other => std::slice::from_ref(*other),
+        });
+        let mut scalars = Vec::new();
+        for item in items {
+            length.add(1)?;
+            let text = match (item, field.kind) {
+                (Json::Null, _) => continue,
+                (Json::Number(number), FieldKind::Numeric) => number.to_string(),
+                (Json::Bool(yes), FieldKind::Tag { .. }) => yes.to_string(),
+                (Json::String(text), kind) if !matches!(kind, FieldKind::Numeric) => text.clone(),
+                (_, kind) => return Err(format!("Invalid JSON type for a {} field", kind.name())),
+            };
+            length.add(text.len())?;
+            scalars.push(text.into_bytes());
+        }
+        Ok((!matches.is_empty()).then_some(scalars))
+    }
+
+    /// `None` if the document lacks the field.
+    pub fn vectors(
+        &self,
+        selector: &Selector,
+        field: &VectorField,
+    ) -> Extracted<Option<Vec<Vec<f32>>>> {
+        if let Some(bytes) = self.field(selector) {
+            return Ok(Some(vec![field.decode(bytes)?]));
+        }
+        let matches = self.matches(selector)?;
+        check_length(matches.len() * field.shape.dimensions * 4, MAX_INDEXED)?;
+        let vector = |found: &&Json| {
+            let items =
+                found.as_array().map(|items| items.iter().map(|it| Some(it.as_f64()? as f32)));
+            let numbers = items.and_then(Iterator::collect);
+            field.check(numbers.ok_or("Invalid JSON type for a VECTOR field")?)
+        };
+        let vectors = matches.iter().filter(|found| !found.is_null()).map(vector);
+        (!matches.is_empty()).then(|| vectors.collect()).transpose()
+    }
+
+    fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
+        Some(self.value(selector?, JsonForm::First)?.text()?.into_owned())
+    }
+}
+
+/// The length of the values of a key so far, in bytes.
+#[derive(Default)]
+struct Length(usize);
+
+impl Length {
+    fn add(&mut self, bytes: usize) -> Extracted<()> {
+        self.0 += bytes;
+        match self.0 > MAX_INDEXED {
+            true => Err(format!("the indexed values have more than {MAX_INDEXED} bytes")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Document {
+    /// `None` if the filter of the schema leaves the key out.
+    pub fn of(schema: &Schema, key: &[u8], opened: &Opened) -> Extracted<Option<Document>> {
+        if let Some((_, filter)) = &schema.filter {
+            let (mut row, mut length) = (Row::default(), Length::default());
+            for name in BTreeSet::from_iter(filter.properties()) {
+                let value = schema.selector(name).and_then(|it| opened.value(&it, JsonForm::First));
+                length.add(value.as_ref().map_or(0, Value::memory))?;
+                row.fields.push((name.to_vec(), value.unwrap_or_default()));
+            }
+            row.set(b"__key", Value::Text(key.to_vec()));
+            filter.cost(&row).map_err(|error| error.to_string())?;
+            if !filter.evaluate(&row).is_ok_and(|value| value.is_true()) {
+                return opened.failure.get().cloned().map_or(Ok(None), Err);
+            }
+        }
+        let language = opened.text(schema.language_field.as_ref());
+        let score = opened.text(schema.score_field.as_ref()).and_then(|it| parse_number(&it));
+        let mut length = Length::default();
+        let fields = schema.fields.iter().map(|field| extract(schema, field, opened, &mut length));
+        Ok(Some(Document {
+            fields: fields.collect::<Extracted<_>>()?,
+            language: language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language),
+            score: score.filter(|score| score.is_finite()).unwrap_or(schema.score),
+        }))
+    }
+}
+
+fn extract(
+    schema: &Schema,
+    field: &Field,
+    opened: &Opened,
+    length: &mut Length,
+) -> Extracted<(Values, Option<Vec<u8>>)> {
+    if let FieldKind::Vector(vector) = &field.kind {
+        let vectors = opened.vectors(&field.selector, vector)?;
+        length.add(vectors.iter().flatten().map(|it| size_of_val(&**it)).sum())?;
+        return Ok((vectors.map_or(Values::Missing, Values::Vectors), None));
+    }
+    let Some(scalars) = opened.scalars(field, length)? else { return Ok((Values::Missing, None)) };
+    let is_sorted_by_text = field.has(Flag::Sortable) && !matches!(field.kind, FieldKind::Numeric);
+    let sort_key = scalars.first().filter(|_| is_sorted_by_text).cloned().map(|text| {
+        let keeps_case = field.has(Flag::Unnormalized) || field.has(Flag::CaseSensitive);
+        if keeps_case { text } else { lower_case(text) }
+    });
+    let texts = scalars.iter().map(Vec::as_slice);
+    let values = match field.kind {
+        FieldKind::Numeric => Values::Numbers(texts.map(number).collect::<Extracted<_>>()?),
+        FieldKind::Geo => Values::Points(texts.map(point).collect::<Extracted<_>>()?),
+        _ if field.has(Flag::NoIndex) => Values::Terms(Vec::new()),
+        FieldKind::Tag { separator } => {
+            let parts = texts.flat_map(|text| text.split(|byte| Some(*byte) == separator));
+            let kept = parts.map(<[u8]>::trim_ascii);
+            let kept = kept.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
+            Values::Terms(vec![kept.map(|tag| tag_of(field, tag.to_vec())).collect()])
+        }
+        _ => Values::Terms(texts.map(|text| words(schema, field, text)).collect()),
+    };
+    if let Values::Terms(lists) = &values {
+        lists.iter().flatten().try_for_each(|term| check_length(term.len(), LONGEST_TERM))?;
+    }
+    Ok((values, sort_key))
+}
+
+/// A tag as the index of a field has it.
+pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
+    if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
+}
+
+fn words(schema: &Schema, field: &Field, text: &[u8]) -> Vec<Vec<u8>> {
+    if text.is_empty() && field.has(Flag::IndexEmpty) {
+        return vec![Vec::new()];
+    }
+    text::words(text).filter(|word| !schema.stop_words.contains(word)).collect()
+}
+
+fn number(text: &[u8]) -> Extracted<f64> {
+    parse_number(text).ok_or_else(|| format!("Invalid numeric value: '{}'", quoted(text)))
+}
+
+/// Parses `longitude,latitude`.
+pub(crate) fn point(text: &[u8]) -> Extracted<Point> {
+    let mut parts = text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
+    let mut number = || parse_number(parts.next()?);
+    let point = number().zip(number()).and_then(|(lon, lat)| Point::new(lon, lat));
+    let point = point.filter(|_| parts.next().is_none());
+    point.ok_or_else(|| format!("Invalid geo string: '{}'", quoted(text)))
+}
+
+fn check_length(length: usize, most: usize) -> Extracted<()> {
+    if length > most { Err(format!("a value has more than {most} bytes")) } else { Ok(()) }
+}

@@ -1,0 +1,151 @@
+//! A parsed query. Its fields are numbers of the schema, and its parameters are replaced.
+
+mod brackets;
+mod parse;
+mod scanner;
+mod terms;
+mod vectors;
+
+use std::collections::HashMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use aryavarth_values::geo::Point;
+
+pub(crate) use self::brackets::{bound, circle};
+use crate::schema::FieldNumber;
+use crate::text::Language;
+
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub filter: Node,
+    pub nearest: Option<Nearest>,
+    /// The distances of range queries that have a name.
+    pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Node {
+    All,
+    And(Vec<Node>, Proximity),
+    /// Without children it matches nothing.
+    Or(Vec<Node>),
+    Not(Box<Node>),
+    /// Matches all documents. Those that match its child get a higher score.
+    Optional(Box<Node>),
+    Weighted(f64, Box<Node>),
+    /// A word in one of some text fields, or a tag.
+    Term(Arc<[FieldNumber]>, Pattern),
+    Range(FieldNumber, (Bound<f64>, Bound<f64>)),
+    /// The center, and the radius in meters.
+    Circle(FieldNumber, Point, f64),
+    Missing(FieldNumber),
+    Similar(Arc<Similarity>),
+}
+
+/// How close to each other the words of an intersection must be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Proximity {
+    /// Maximum number of other words between them.
+    pub slop: Option<usize>,
+    pub is_ordered: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Pattern {
+    Exact(Vec<u8>),
+    /// The word itself, and in fields with stems all words with this stem.
+    Stemmed {
+        word: Vec<u8>,
+        stem: Vec<u8>,
+    },
+    Prefix(Vec<u8>),
+    /// A pattern as `KEYS` takes it.
+    Glob(Vec<u8>),
+    /// Words within this Levenshtein distance.
+    Fuzzy(String, usize),
+}
+
+/// A vector to compare with.
+#[derive(Debug)]
+pub(crate) struct Similarity {
+    pub field: FieldNumber,
+    pub vector: Vec<f32>,
+    /// Infinite for `KNN`.
+    pub radius: f32,
+    pub effort: Option<usize>,
+    pub epsilon: f32,
+}
+
+#[derive(Debug)]
+pub(crate) struct Nearest {
+    pub count: usize,
+    pub to: Similarity,
+    /// The name of the distance in results.
+    pub name: Vec<u8>,
+}
+
+/// The options of a request that change the meaning of its query.
+#[derive(Debug, Default)]
+pub(crate) struct QueryOptions<'a> {
+    pub dialect: u32,
+    pub parameters: HashMap<&'a [u8], &'a [u8]>,
+    pub language: Language,
+    pub is_verbatim: bool,
+    pub keeps_stop_words: bool,
+    pub proximity: Proximity,
+    /// The text fields of `INFIELDS`.
+    pub fields: Option<Vec<FieldNumber>>,
+}
+
+impl Query {
+    pub fn has_no_filter(&self) -> bool {
+        matches!(self.filter, Node::All)
+    }
+}
+
+impl Node {
+    pub const NOTHING: Node = Node::Or(Vec::new());
+}
+
+impl Proximity {
+    pub const ANY: Proximity = Proximity { slop: None, is_ordered: false };
+    pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true };
+
+    /// Whether one position can be chosen from each list, so that they are close enough. The lists
+    /// are sorted.
+    pub fn is_met(self, lists: &[Vec<usize>]) -> bool {
+        let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
+        let from =
+            |list: &[usize], at: usize| list.get(list.partition_point(|it| *it < at)).copied();
+        if self.is_ordered {
+            return lists[0].iter().any(|&first| {
+                let last = lists[1..].iter().try_fold(first, |at, list| from(list, at + 1));
+                last.is_some_and(|last| last - first <= longest)
+            });
+        }
+        lists.iter().flatten().any(|&first| {
+            lists.iter().all(|list| from(list, first).is_some_and(|at| at - first <= longest))
+        })
+    }
+}
+
+impl Pattern {
+    /// A test for terms as they are written. It knows nothing of stems.
+    pub fn matcher(&self) -> impl Fn(&[u8]) -> bool {
+        let glob = match self {
+            Pattern::Glob(text) => Some(aryavarth_values::glob::Pattern::new(text)),
+            _ => None,
+        };
+        move |term| match self {
+            Pattern::Exact(word) | Pattern::Stemmed { word, .. } => term == word,
+            Pattern::Prefix(prefix) => term.starts_with(prefix),
+            Pattern::Glob(_) => glob.as_ref().is_some_and(|glob| glob.matches(term)),
+            // A letter has up to 4 bytes.
+            Pattern::Fuzzy(word, most) => {
+                term.len().abs_diff(word.len()) <= 4 * most
+                    && str::from_utf8(term).is_ok_and(|it| strsim::levenshtein(it, word) <= *most)
+            }
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Parses the logic of a query. The dialects differ in what binds more tightly.
+//!
+//! ```text
+//!  query           dialect 1        dialects 2 to 4
+//!  -a b            -(a b)           (-a) b
+//!  @f:a b          @f:(a b)         (@f:a) b
+//!  (a) (b) | c     a (b | c)        (a b) | c
+//! ```
+
+use std::sync::Arc;
+
+use super::scanner::Scanner;
+use super::{Node, Proximity, Query, QueryOptions, Similarity, brackets, terms, vectors};
+use crate::error::{Result, SearchError, invalid, limit, quoted};
+use crate::schema::{FieldNumber, Flag, Schema};
+use crate::words::{parse, parse_number};
+
+const MAX_DEPTH: usize = 64;
+/// Maximum length of a query with each use of its parameters, in bytes.
+const MAX_BYTES: usize = 4 << 20;
+const MAX_TERMS: usize = 100_000;
+/// Signs without a meaning. They separate words.
+const IGNORED: &[u8] = b"!#&+,./;<>?^`";
+
+/// The text fields in which words are searched.
+pub(super) type Scope = Arc<[FieldNumber]>;
+/// `None` if a part has only stop words.
+pub(super) type Parsed = Result<Option<Node>>;
+
+pub(super) struct Parser<'a> {
+    pub input: Scanner<'a>,
+    pub schema: &'a Schema,
+    pub options: &'a QueryOptions<'a>,
+    pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
+    depth: usize,
+    terms: usize,
+    bytes: usize,
+}
+
+impl Query {
+    pub fn parse(text: &[u8], schema: &Schema, options: &QueryOptions<'_>) -> Result<Query> {
+        limit(text.len(), MAX_BYTES, "bytes in a query")?;
+        let input = Scanner { text, at: 0, parameters: &options.parameters };
+        let mut parser =
+            Parser { input, schema, options, ranges: Vec::new(), depth: 0, terms: 0, bytes: 0 };
+        let scope = parser.scope(0..schema.fields.len());
+        let filter = if parser.peek().is_some() { parser.expression(&scope)? } else { None };
+        // Redis refuses this in dialect 1, but clients of Valkey send it without a dialect.
+        let is_nearest = parser.input.take_all(["=>", "["]);
+        let nearest = is_nearest.then(|| vectors::nearest(&mut parser)).transpose()?;
+        if parser.peek().is_some() {
+            return Err(parser.input.error());
+        }
+        Ok(Query { filter: filter.unwrap_or(Node::NOTHING), nearest, ranges: parser.ranges })
+    }
+}
+
+impl Parser<'_> {
+    pub fn is_first_dialect(&self) -> bool {
+        self.options.dialect == 1
+    }
+
+    /// Counts a term with so many bytes. A query can use a long parameter many times.
+    pub fn count_term(&mut self, bytes: usize) -> Result<()> {
+        (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
+        limit(self.terms, MAX_TERMS, "terms in a query")?;
+        limit(self.bytes, MAX_BYTES, "bytes in a query")
+    }
+
+    /// The next character with a meaning.
+    fn peek(&mut self) -> Option<u8> {
+        loop {
+            let next = self.input.peek()?;
+            let is_ignored = match next {
+                b'=' => !self.input.rest().starts_with(b"=>"),
+                b'\\' => !self.input.is_at_word(),
+                b'\'' => !terms::is_at_quote(self),
+                _ => IGNORED.contains(&next) || next.is_ascii_control(),
+            };
+            if !is_ignored {
+                return Some(next);
+            }
+            self.input.at += 1;
+        }
+    }
+
+    fn take(&mut self, sign: u8) -> bool {
+        let is_next = self.peek() == Some(sign);
+        self.input.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Parses parts with `part` while `is_more` holds. Several are joined.
+    fn several(
+        &mut self,
+        mut part: impl FnMut(&mut Self) -> Parsed,
+        is_more: impl Fn(&mut Self) -> bool,
+        join: impl FnOnce(Vec<Node>) -> Node,
+    ) -> Parsed {
+        let mut nodes = Vec::from_iter(part(self)?);
+        while is_more(self) {
+            nodes.extend(part(self)?);
+        }
+        Ok(if nodes.len() > 1 { Some(join(nodes)) } else { nodes.pop() })
+    }
+
+    fn union(&mut self, part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+        self.several(part, |parser| parser.take(b'|'), Node::Or)
+    }
+
+    fn intersection(&mut self, part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+        let proximity = self.options.proximity;
+        let is_more = |parser: &mut Self| parser.peek().is_some_and(|it| !b"|)=".contains(&it));
+        self.several(part, is_more, |nodes| Node::And(nodes, proximity))
+    }
+
+    fn expression(&mut self, scope: &Scope) -> Parsed {
+        match self.is_first_dialect() {
+            true => self.intersection(|parser| parser.alternatives(scope)),
+            false => self.union(|parser| parser.intersection(|parser| parser.unary(scope))),
+        }
+    }
+
+    /// The unions of dialect 1, in which only plain words next to each other bind more tightly.
+    fn alternatives(&mut self, scope: &Scope) -> Parsed {
+        let proximity = self.options.proximity;
+        let is_at_word = |parser: &mut Self| parser.peek().is_some() && parser.input.is_at_word();
+        self.union(|parser| match is_at_word(parser) {
+            true => parser.several(|it| it.unary(scope), is_at_word, |it| Node::And(it, proximity)),
+            false => parser.unary(scope),
+        })
+    }
+
+    fn unary(&mut self, scope: &Scope) -> Parsed {
+        self.depth += 1;
+        limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
+        self.count_term(0)?;
+        self.peek();
+        let is_negative_number = matches!(self.input.rest(), [b'-', b'0'..=b'9', ..]);
+        let node = if !is_negative_number && self.take(b'-') {
+            self.operand(scope)?.map(|node| Node::Not(node.into()))
+        } else if self.take(b'~') {
+            self.operand(scope)?.map(|node| Node::Optional(node.into()))
+        } else {
+            let node = self.primary(scope)?;
+            self.with_attributes(node)?
+        };
+        self.depth -= 1;
+        Ok(node)
+    }
+
+    fn operand(&mut self, scope: &Scope) -> Parsed {
+        if self.is_first_dialect() { self.expression(scope) } else { self.unary(scope) }
+    }
+
+    fn primary(&mut self, scope: &Scope) -> Parsed {
+        if self.take(b'(') {
+            let node = self.expression(scope)?;
+            return if self.take(b')') { Ok(node) } else { Err(self.input.error()) };
+        }
+        if self.take(b'@') {
+            return self.of_fields();
+        }
+        if !self.is_first_dialect() && self.input.take_all(["ismissing", "("]) {
+            self.input.expect("@")?;
+            let number = self.known_field()?;
+            self.input.expect(")")?;
+            if !self.schema.fields[number].has(Flag::IndexMissing) {
+                return Err(invalid("'ismissing' requires a field with 'INDEXMISSING'"));
+            }
+            return Ok(Some(Node::Missing(number)));
+        }
+        terms::text(self, scope)
+    }
+
+    /// Parses what follows `@`.
+    fn of_fields(&mut self) -> Parsed {
+        let start = self.input.at - 1;
+        let mut fields = vec![self.field()?];
+        while self.input.take_here("|") {
+            self.input.take_here("@");
+            fields.push(self.field()?);
+            self.count_term(0)?;
+        }
+        let single = if let [field] = fields[..] { field } else { None };
+        if !self.input.take(":") {
+            return brackets::comparison(self, single, start).map(Some);
+        }
+        if self.input.take("{") {
+            return terms::tags(self, single, start).map(Some);
+        }
+        if self.input.take("[") {
+            return brackets::parse(self, single, start).map(Some);
+        }
+        for field in &fields {
+            self.expect_kind(*field, "TEXT", start)?;
+        }
+        let scope = self.scope(fields.into_iter().flatten());
+        if self.is_first_dialect() { self.alternatives(&scope) } else { self.unary(&scope) }
+    }
+
+    /// Parses the name of a field. In dialect 1, one that the schema lacks matches nothing.
+    fn field(&mut self) -> Result<Option<FieldNumber>> {
+        let (offset, name) = (self.input.at.saturating_sub(1), self.input.word());
+        match self.schema.find(&name) {
+            None if name.is_empty() => Err(self.input.error()),
+            None if !self.is_first_dialect() => {
+                Err(invalid(format!("Unknown field at offset {offset} near {}", quoted(&name))))
+            }
+            found => Ok(found),
+        }
+    }
+
+    pub fn known_field(&mut self) -> Result<FieldNumber> {
+        self.field()?.ok_or_else(|| self.input.error())
+    }
+
+    /// The field if it has this kind and is indexed. Another kind is an error from dialect 2 on.
+    pub fn expect_kind(
+        &self,
+        field: Option<FieldNumber>,
+        kind: &str,
+        offset: usize,
+    ) -> Result<Option<FieldNumber>> {
+        match field.filter(|number| self.schema.fields[*number].kind.name() == kind) {
+            None if !self.is_first_dialect() => {
+                Err(invalid(format!("Expected a {kind} field at offset {offset}")))
+            }
+            found => Ok(found.filter(|number| !self.schema.fields[*number].has(Flag::NoIndex))),
+        }
+    }
+
+    fn scope(&self, fields: impl Iterator<Item = FieldNumber>) -> Scope {
+        let is_chosen = |number| self.options.fields.as_ref().is_none_or(|it| it.contains(&number));
+        let mut fields: Vec<_> =
+            fields.filter(|it| self.schema.fields[*it].is_text() && is_chosen(*it)).collect();
+        fields.sort_unstable();
+        fields.dedup();
+        fields.into()
+    }
+
+    fn with_attributes(&mut self, mut node: Option<Node>) -> Parsed {
+        let mut weight = None;
+        for (name, value) in self.input.attributes()? {
+            let wrong = || invalid(format!("Invalid value ({}) for `{name}`", quoted(value)));
+            let mut unused = Proximity::ANY;
+            let proximity = if let Some(Node::And(_, it)) = &mut node { it } else { &mut unused };
+            match name.as_str() {
+                "weight" => {
+                    let number = parse_number(value).filter(|it| (0.0..=1e9).contains(it));
+                    weight = Some(number.ok_or_else(wrong)?);
+                }
+                "slop" => proximity.slop = parse::<i64>(value).ok_or_else(wrong)?.try_into().ok(),
+                "inorder" => proximity.is_ordered = parse_switch(value).ok_or_else(wrong)?,
+                "phonetic" if parse_switch(value) == Some(false) => {}
+                "phonetic" => return Err(SearchError::unsupported(b"PHONETIC")),
+                _ => return Err(invalid(format!("Invalid attribute {name}"))),
+            }
+        }
+        Ok(match weight {
+            Some(weight) => node.map(|node| Node::Weighted(weight, node.into())),
+            None => node,
+        })
+    }
+}
+
+fn parse_switch(value: &[u8]) -> Option<bool> {
+    match &*value.to_ascii_lowercase() {
+        b"true" | b"1" => Some(true),
+        b"false" | b"0" => Some(false),
+        _ => None,
+    }
+}

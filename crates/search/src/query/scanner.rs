@@ -1,0 +1,141 @@
+//! Reads the characters of a query: signs, words, quoted texts and parameters.
+
+use std::collections::HashMap;
+
+use crate::error::{Result, SearchError, invalid, limit, quoted};
+use crate::text::{self, is_word_byte};
+
+/// Maximum length of a parameter between brackets, in bytes. Each use parses it again.
+const LONGEST_ARGUMENT: usize = 1024;
+
+pub(super) struct Scanner<'a> {
+    pub text: &'a [u8],
+    pub at: usize,
+    pub parameters: &'a HashMap<&'a [u8], &'a [u8]>,
+}
+
+impl<'a> Scanner<'a> {
+    pub fn rest(&self) -> &'a [u8] {
+        &self.text[self.at..]
+    }
+
+    pub fn error(&self) -> SearchError {
+        SearchError::syntax(self.text, self.at)
+    }
+
+    pub fn pass_while(&mut self, is_passed: impl Fn(u8) -> bool) -> &'a [u8] {
+        let rest = self.rest();
+        let length = rest.iter().take_while(|byte| is_passed(**byte)).count();
+        self.at += length;
+        &rest[..length]
+    }
+
+    /// The next character that is no space.
+    pub fn peek(&mut self) -> Option<u8> {
+        self.pass_while(|byte| byte.is_ascii_whitespace());
+        self.rest().first().copied()
+    }
+
+    /// Passes `sign` if it follows at once. The case of letters does not matter.
+    pub fn take_here(&mut self, sign: &str) -> bool {
+        let start = self.rest().get(..sign.len());
+        let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(sign.as_bytes()));
+        self.at += if is_next { sign.len() } else { 0 };
+        is_next
+    }
+
+    pub fn take(&mut self, sign: &str) -> bool {
+        self.peek();
+        self.take_here(sign)
+    }
+
+    /// Passes the signs if all of them follow.
+    pub fn take_all(&mut self, signs: [&str; 2]) -> bool {
+        let start = self.at;
+        let are_next = signs.iter().all(|sign| self.take(sign));
+        self.at = if are_next { self.at } else { start };
+        are_next
+    }
+
+    pub fn expect(&mut self, sign: &str) -> Result<()> {
+        if self.take(sign) { Ok(()) } else { Err(self.error()) }
+    }
+
+    pub fn escaped(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
+        let (word, length) = text::escaped(self.rest(), is_part);
+        self.at += length;
+        word
+    }
+
+    pub fn word(&mut self) -> Vec<u8> {
+        self.escaped(is_word_byte)
+    }
+
+    pub fn is_at_word(&self) -> bool {
+        match *self.rest() {
+            [b'\\', sign, ..] => !sign.is_ascii_alphanumeric(),
+            [byte, ..] => is_word_byte(byte),
+            [] => false,
+        }
+    }
+
+    /// The text up to the closing quote, with its backslashes.
+    pub fn until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
+        let (rest, mut length) = (self.rest(), 0);
+        while *rest.get(length).ok_or_else(|| self.error())? != quote {
+            length += if rest[length] == b'\\' { 2 } else { 1 };
+        }
+        self.at += length + 1;
+        Ok(&rest[..length])
+    }
+
+    /// The value of the parameter whose `$` was just passed.
+    pub fn parameter(&mut self) -> Result<&'a [u8]> {
+        let name = self.pass_while(is_word_byte);
+        self.parameter_named(name)
+    }
+
+    pub fn parameter_named(&self, name: &[u8]) -> Result<&'a [u8]> {
+        let value = self.parameters.get(name).copied();
+        value.ok_or_else(|| invalid(format!("No such parameter `{}`", quoted(name))))
+    }
+
+    /// A number, a keyword or a parameter between brackets.
+    pub fn argument(&mut self) -> Result<&'a [u8]> {
+        self.pass_while(|byte| byte.is_ascii_whitespace() || byte == b',');
+        if self.take_here("$") {
+            let value = self.parameter()?;
+            return limit(value.len(), LONGEST_ARGUMENT, "bytes in a number or a name")
+                .map(|()| value);
+        }
+        let word = self.pass_while(|byte| is_word_byte(byte) || b"+-.".contains(&byte));
+        if word.is_empty() { Err(self.error()) } else { Ok(word) }
+    }
+
+    /// An [argument](Scanner::argument) that `parse` accepts.
+    pub fn parsed<T>(&mut self, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T> {
+        self.peek();
+        let start = self.at;
+        parse(self.argument()?).ok_or_else(|| SearchError::syntax(self.text, start))
+    }
+
+    /// Passes `=>{$name: value; …}` if it follows. Returns the names in lower case.
+    pub fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
+        let mut attributes = Vec::new();
+        if self.take_all(["=>", "{"]) {
+            while !self.take("}") {
+                self.expect("$")?;
+                let name = quoted(self.pass_while(is_word_byte)).to_ascii_lowercase();
+                self.expect(":")?;
+                attributes.push((name, self.argument()?));
+                self.take(";");
+            }
+        }
+        Ok(attributes)
+    }
+}
+
+/// Removes the backslashes before signs.
+pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
+    text::escaped(text, |_| true).0
+}

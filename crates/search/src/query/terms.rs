@@ -1,0 +1,200 @@
+//! Parses words, phrases and tags.
+
+use super::parse::{Parsed, Parser, Scope};
+use super::scanner::unescape;
+use super::{Node, Pattern, Proximity};
+use crate::document::tag_of;
+use crate::error::{Result, invalid, limit};
+use crate::schema::{FieldNumber, Flag};
+use crate::text::{self, is_word_byte, lower_case};
+
+/// Maximum length of a pattern that is compared with all terms, in bytes.
+const LONGEST_PATTERN: usize = 1024;
+const MAX_FUZZINESS: usize = 3;
+
+/// Whether a phrase in single quotes begins. Otherwise the quote is an apostrophe.
+pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
+    let (before, rest) = parser.input.text.split_at(parser.input.at);
+    !parser.is_first_dialect()
+        && !before.last().is_some_and(|byte| is_word_byte(*byte))
+        && rest.strip_prefix(b"'").is_some_and(|rest| rest.contains(&b'\''))
+}
+
+/// Parses one word or phrase, or `*`.
+pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
+    let term = |pattern| Ok(Some(Node::Term(scope.clone(), pattern)));
+    if let Some(pattern) = wildcard(parser)? {
+        return term(Pattern::Glob(lower_case(pattern)));
+    }
+    if let [quote @ (b'"' | b'\''), ..] = *parser.input.rest() {
+        parser.input.at += 1;
+        let text = parser.input.until_quote(quote)?;
+        if !text.is_empty() && parser.input.take_here("*") {
+            return term(Pattern::Prefix(lower_case(unescape(text))));
+        }
+        return phrase(parser, scope, text);
+    }
+    let fuzziness = parser.input.pass_while(|byte| byte == b'%').len();
+    let left = if fuzziness == 0 && parser.input.take_here("*") { End::Open } else { End::Closed };
+    let word = lower_case(word(parser)?);
+    parser.count_term(word.len())?;
+    if word.is_empty() {
+        return if left == End::Open { Ok(Some(Node::All)) } else { Err(parser.input.error()) };
+    }
+    if fuzziness > 0 {
+        if fuzziness > MAX_FUZZINESS || !parser.input.take_here(&"%".repeat(fuzziness)) {
+            return Err(parser.input.error());
+        }
+        limit(word.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+        return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
+    }
+    let right = if parser.input.take_here("*") { End::Open } else { End::Closed };
+    match pattern(left, word, right)? {
+        Pattern::Exact(word) if is_stop_word(parser, &word) => Ok(None),
+        Pattern::Exact(word) if !parser.options.is_verbatim => {
+            term(Pattern::Stemmed { stem: parser.options.language.stem(&word), word })
+        }
+        pattern => term(pattern),
+    }
+}
+
+/// A word, a number or a parameter. Empty if none follows.
+fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
+    if !parser.is_first_dialect() && parser.input.take_here("$") {
+        return Ok(unescape(parser.input.parameter()?));
+    }
+    let mut word = Vec::new();
+    if let [b'-', b'0'..=b'9', ..] = parser.input.rest() {
+        word.push(b'-');
+        parser.input.at += 1;
+    }
+    word.extend(parser.input.word());
+    let is_integer = !word.is_empty() && word.iter().all(|it| it.is_ascii_digit() || *it == b'-');
+    if is_integer && let [b'.', b'0'..=b'9', ..] = parser.input.rest() {
+        parser.input.at += 1;
+        word.push(b'.');
+        word.extend(parser.input.word());
+    }
+    Ok(word)
+}
+
+fn is_stop_word(parser: &Parser<'_>, word: &[u8]) -> bool {
+    !parser.options.keeps_stop_words && parser.schema.stop_words.contains(word)
+}
+
+fn phrase(parser: &mut Parser<'_>, scope: &Scope, text: &[u8]) -> Parsed {
+    let term = |word| Node::Term(scope.clone(), Pattern::Exact(word));
+    if text.is_empty() {
+        check_empty(parser, scope)?;
+        return Ok(Some(term(Vec::new())));
+    }
+    let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.parameter_named(it).ok());
+    let (text, mut nodes) = (parameter.unwrap_or(text), Vec::new());
+    parser.count_term(text.len())?;
+    for word in text::words(text) {
+        parser.count_term(0)?;
+        if !is_stop_word(parser, &word) {
+            nodes.push(term(word));
+        }
+    }
+    Ok(if nodes.len() > 1 { Some(Node::And(nodes, Proximity::PHRASE)) } else { nodes.pop() })
+}
+
+fn check_empty(parser: &Parser<'_>, fields: &[FieldNumber]) -> Result<()> {
+    match fields {
+        [field] if !parser.schema.fields[*field].has(Flag::IndexEmpty) => Err(invalid(
+            "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Parses what follows `@field:{`.
+pub(super) fn tags(
+    parser: &mut Parser<'_>,
+    field: Option<FieldNumber>,
+    offset: usize,
+) -> Result<Node> {
+    let scope: Scope = parser.expect_kind(field, "TAG", offset)?.into_iter().collect();
+    let mut nodes = Vec::new();
+    loop {
+        nodes.push(Node::Term(scope.clone(), tag(parser, &scope)?));
+        if !parser.input.take("|") {
+            return parser.input.expect("}").map(|()| Node::Or(nodes));
+        }
+    }
+}
+
+fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Pattern> {
+    let field = scope.first().map(|number| &parser.schema.fields[*number]);
+    let normalized = |tag| if let Some(field) = field { tag_of(field, tag) } else { tag };
+    parser.input.peek();
+    if let Some(pattern) = wildcard(parser)? {
+        return Ok(Pattern::Glob(normalized(pattern)));
+    }
+    let left = if parser.input.take_here("*") { End::Open } else { End::Closed };
+    let input = &mut parser.input;
+    let tag = match *input.rest() {
+        [quote @ (b'"' | b'\''), ..] => {
+            input.at += 1;
+            unescape(input.until_quote(quote)?)
+        }
+        [b'$', ..] if parser.options.dialect > 1 => {
+            input.at += 1;
+            unescape(input.parameter()?)
+        }
+        _ => {
+            let tag = input.escaped(|byte| !b"|{}*".contains(&byte));
+            if tag.is_empty() {
+                return Err(input.error());
+            }
+            tag
+        }
+    };
+    let right = if input.take_here("*") { End::Open } else { End::Closed };
+    parser.count_term(tag.len())?;
+    if tag.is_empty() {
+        check_empty(parser, scope)?;
+    }
+    // The tags of documents are trimmed too.
+    let is_whole = (left, right) == (End::Closed, End::Closed);
+    pattern(left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
+}
+
+/// Whether an end of a term has `*`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Open,
+    Closed,
+}
+
+fn pattern(left: End, term: Vec<u8>, right: End) -> Result<Pattern> {
+    if left == End::Closed {
+        return Ok(if right == End::Open { Pattern::Prefix(term) } else { Pattern::Exact(term) });
+    }
+    limit(term.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+    let mut glob = vec![b'*'];
+    term.into_iter().for_each(|byte| glob.extend([b'\\', byte]));
+    glob.extend((right == End::Open).then_some(b'*'));
+    Ok(Pattern::Glob(glob))
+}
+
+/// Parses `w'pattern'` if it follows. Only `*` and `?` have a meaning in it.
+fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
+    if parser.is_first_dialect() || !parser.input.take_here("w'") {
+        return Ok(None);
+    }
+    let text = parser.input.until_quote(b'\'')?;
+    let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.parameter_named(it))?;
+    limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+    parser.count_term(text.len())?;
+    let (mut glob, mut bytes) = (Vec::new(), text.iter().copied());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => glob.extend([byte, bytes.next().unwrap_or(byte)]),
+            b'[' => glob.extend([b'\\', byte]),
+            _ => glob.push(byte),
+        }
+    }
+    Ok(Some(glob))
+}

@@ -1,0 +1,98 @@
+//! Parses `[KNN …]` and `[VECTOR_RANGE …]`.
+
+use std::sync::Arc;
+
+use super::parse::Parser;
+use super::{Nearest, Node, Similarity};
+use crate::error::{Result, invalid, limit, quoted};
+use crate::request::MAX_RESULTS;
+use crate::schema::{FieldKind, FieldNumber};
+use crate::words::{parse, parse_number};
+
+/// Parses what follows `=>[`.
+pub(super) fn nearest(parser: &mut Parser<'_>) -> Result<Nearest> {
+    parser.input.expect("KNN")?;
+    let count = parser.input.parsed(parse)?;
+    limit(count, MAX_RESULTS, "results")?;
+    parser.input.expect("@")?;
+    let (offset, field) = (parser.input.at - 1, parser.known_field()?);
+    let mut to = similarity(parser, Some(field), offset)?;
+    let mut name = [b"__", &*parser.schema.fields[field].name, b"_score"].concat();
+    let mut options = Vec::new();
+    while !parser.input.take("]") {
+        let option = quoted(parser.input.argument()?).to_ascii_lowercase();
+        options.push((option, parser.input.argument()?));
+    }
+    for (option, value) in options.into_iter().chain(parser.input.attributes()?) {
+        match option.as_str() {
+            "as" | "yield_distance_as" => name = value.to_vec(),
+            "ef_runtime" => {
+                let effort = parse(value).filter(|it| (1..=MAX_RESULTS).contains(it));
+                to.effort = Some(effort.ok_or_else(|| invalid("Invalid value for EF_RUNTIME"))?);
+            }
+            // Hints on how to search. Each shard returns its k nearest.
+            "hybrid_policy" | "batch_size" | "shard_k_ratio" => {}
+            _ => return Err(invalid(format!("Invalid option of KNN: {option}"))),
+        }
+    }
+    check_name(parser, &name)?;
+    Ok(Nearest { count, to, name })
+}
+
+/// Parses what follows `[VECTOR_RANGE`.
+pub(super) fn range(
+    parser: &mut Parser<'_>,
+    field: Option<FieldNumber>,
+    offset: usize,
+) -> Result<Node> {
+    let radius = parser.input.parsed(parse_number)? as f32;
+    if radius < 0.0 {
+        return Err(invalid("Error parsing vector similarity query: negative radius"));
+    }
+    let (mut to, mut name) = (Similarity { radius, ..similarity(parser, field, offset)? }, None);
+    parser.input.expect("]")?;
+    for (option, value) in parser.input.attributes()? {
+        match option.as_str() {
+            "yield_distance_as" => name = Some(value),
+            "epsilon" => {
+                let epsilon = parse(value).filter(|it| (0.0..f32::INFINITY).contains(it));
+                to.epsilon = epsilon.ok_or_else(|| invalid("Invalid value for EPSILON"))?;
+            }
+            _ => return Err(invalid(format!("Invalid attribute {option}"))),
+        }
+    }
+    let to = Arc::new(to);
+    if let Some(name) = name {
+        check_name(parser, name)?;
+        parser.count_term(name.len())?;
+        parser.ranges.push((name.to_vec(), Arc::clone(&to)));
+    }
+    Ok(Node::Similar(to))
+}
+
+/// Parses the parameter with the vector.
+fn similarity(
+    parser: &mut Parser<'_>,
+    field: Option<FieldNumber>,
+    offset: usize,
+) -> Result<Similarity> {
+    let found = field.map(|number| (number, parser.schema.fields[number].kind));
+    let Some((field, FieldKind::Vector(kind))) = found else {
+        return Err(invalid(format!("Expected a VECTOR field at offset {offset}")));
+    };
+    parser.input.expect("$")?;
+    let bytes = parser.input.parameter()?;
+    parser.count_term(bytes.len())?;
+    let vector = kind
+        .decode(bytes)
+        .map_err(|why| invalid(format!("Error parsing vector similarity query: query {why}")))?;
+    let (effort, epsilon) = (kind.effort, kind.epsilon);
+    Ok(Similarity { field, vector, radius: f32::INFINITY, effort, epsilon })
+}
+
+fn check_name(parser: &Parser<'_>, name: &[u8]) -> Result<()> {
+    match parser.schema.find(name) {
+        Some(_) => Err(invalid(format!("Property `{}` already exists in schema", quoted(name)))),
+        None => Ok(()),
+    }
+}

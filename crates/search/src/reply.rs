@@ -1,0 +1,104 @@
+//! The replies of `FT.SEARCH` and `FT.AGGREGATE`, in both protocols.
+
+use aryavarth_resp::{Protocol, Reply};
+
+use crate::request::Listing;
+use crate::row::{Found, Row, Value, number_text};
+
+pub fn write_search(listing: &Listing, found: &Found, reply: &mut Reply<'_>) {
+    let Listing { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } = *listing;
+    let shown = [shows_content, shows_scores, shows_payloads, shows_sort_keys];
+    let parts = 1 + shown.into_iter().filter(|is_shown| *is_shown).count();
+    write_results(found.total, &found.rows, parts, reply, |row, reply| {
+        named(reply, "id").bulk(&row.key);
+        if shows_scores {
+            named(reply, "score").double(row.rank.score);
+        }
+        if shows_payloads {
+            write_value(&row.payload, named(reply, "payload"));
+        }
+        if shows_sort_keys {
+            let key = match &row.rank.sort_key {
+                Value::Number(number) => Some(format!("#{number}").into_bytes()),
+                other => other.text().map(|text| [b"$", &*text].concat()),
+            };
+            named(reply, "sortkey").bulk_or_null(key.as_deref());
+        }
+        if shows_content {
+            write_content(row, reply);
+        }
+    });
+}
+
+/// Writes rows of an aggregation.
+pub fn write_rows(total: u64, rows: &[Row], reply: &mut Reply<'_>) {
+    write_results(total, rows, 1, reply, write_content);
+}
+
+/// `write` adds so many `parts` for each row.
+fn write_results(
+    total: u64,
+    rows: &[Row],
+    parts: usize,
+    reply: &mut Reply<'_>,
+    write: impl Fn(&Row, &mut Reply<'_>),
+) {
+    if reply.protocol() == Protocol::Two {
+        reply.array(1 + parts * rows.len());
+        reply.integer(total as i64);
+        return rows.iter().for_each(|row| write(row, reply));
+    }
+    reply.map(5);
+    named(reply, "attributes").array(0);
+    named(reply, "total_results").integer(total as i64);
+    named(reply, "format").simple("STRING");
+    named(reply, "results").array(rows.len());
+    for row in rows {
+        reply.map(parts + 1);
+        write(row, reply);
+        named(reply, "values").array(0);
+    }
+    named(reply, "warning").array(0);
+}
+
+/// Writes the name of the next value, which only RESP3 has.
+fn named<'r, 'b>(reply: &'r mut Reply<'b>, name: &str) -> &'r mut Reply<'b> {
+    if reply.protocol() == Protocol::Three {
+        reply.simple(name);
+    }
+    reply
+}
+
+fn write_content(row: &Row, reply: &mut Reply<'_>) {
+    write_fields(row, named(reply, "extra_attributes"));
+}
+
+/// Names and values in one array, also in RESP3.
+pub fn write_field_list(row: &Row, reply: &mut Reply<'_>) {
+    reply.array(2 * row.fields.len());
+    write_pairs(row, reply);
+}
+
+fn write_fields(row: &Row, reply: &mut Reply<'_>) {
+    reply.map(row.fields.len());
+    write_pairs(row, reply);
+}
+
+fn write_pairs(row: &Row, reply: &mut Reply<'_>) {
+    for (name, value) in &row.fields {
+        reply.bulk(name);
+        write_value(value, reply);
+    }
+}
+
+fn write_value(value: &Value, reply: &mut Reply<'_>) {
+    match value {
+        Value::Null => reply.null(),
+        Value::Number(number) => reply.bulk(number_text(*number).as_bytes()),
+        Value::Text(text) => reply.bulk(text),
+        Value::List(items) => {
+            reply.array(items.len());
+            items.iter().for_each(|item| write_value(item, reply));
+        }
+    }
+}

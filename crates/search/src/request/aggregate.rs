@@ -1,0 +1,177 @@
+//! Parses `FT.AGGREGATE`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use aryavarth_resp::Args;
+
+use super::common::{Common, check_name, distances, named, not_loaded, window};
+use super::search::direction;
+use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, Request};
+use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
+use crate::document::JsonForm;
+use crate::error::{Result, invalid, limit};
+use crate::index::Scorer;
+use crate::query::Query;
+use crate::schema::{FieldKind, Schema};
+use crate::words::Words;
+
+const MAX_STEPS: usize = 256;
+/// No timeout interrupts a sort.
+const MAX_SORT_KEYS: usize = 16;
+/// The default and the maximum of `MAXIDLE`, in milliseconds.
+const MAX_IDLE: u64 = 300_000;
+
+impl Request {
+    /// Parses the arguments of `FT.AGGREGATE` from the query on.
+    ///
+    /// # Errors
+    /// If one is malformed, or names a feature that this crate lacks.
+    pub fn aggregate(schema: &Arc<Schema>, args: Args<'_>, defaults: Defaults) -> Result<Request> {
+        let (mut words, mut common) = (Words(args), Common::new(schema, defaults, Scorer::TfIdf));
+        let text = words.value("the query")?;
+        let (mut steps, mut loaded, mut cursor) = (Vec::new(), Vec::new(), None);
+        let (mut shows_all_fields, mut adds_scores) = (false, false);
+        while let Some(option) = words.keyword() {
+            match option.as_str() {
+                "LOAD" if steps.iter().any(|step| matches!(step, Step::Group(..))) => {
+                    return Err(invalid("LOAD cannot be applied after projectors or reducers"));
+                }
+                "LOAD" if words.take("*") => shows_all_fields = true,
+                "LOAD" => loaded.extend(named(&mut words, &option)?),
+                "ADDSCORES" => adds_scores = true,
+                "WITHCURSOR" => cursor = Some(parse_cursor(&mut words)?),
+                "APPLY" | "FILTER" | "GROUPBY" | "SORTBY" | "LIMIT" => {
+                    parse_step(&option, &mut words, &mut steps)?;
+                }
+                _ => common.parse(&option, &mut words, schema)?,
+            }
+            limit(steps.len(), MAX_STEPS, "steps")?;
+            limit(loaded.len(), MAX_OUTPUTS, "fields")?;
+        }
+        let query = Query::parse(text, schema, &common.query)?;
+        let mut outputs = distances(&query)?;
+        outputs.extend(adds_scores.then(|| (b"__score".to_vec(), Origin::Score)));
+        let json_form = common.json_form();
+        for (name, alias) in loaded {
+            let known = outputs.iter().find(|(known, _)| known == name).map(|it| it.1.clone());
+            if outputs.iter().all(|(known, _)| known != alias) {
+                let origin = known.or_else(|| origin(schema, name, json_form));
+                outputs.extend(origin.map(|origin| (alias.to_vec(), origin)));
+            }
+        }
+        for name in undefined(&steps, &outputs)? {
+            match origin(schema, name, json_form) {
+                Some(origin) if name == b"__key" || schema.find(name).is_some() => {
+                    outputs.push((name.to_vec(), origin));
+                }
+                _ if shows_all_fields => {}
+                _ => return Err(not_loaded(name)),
+            }
+        }
+        Ok(Request {
+            kind: Kind::Aggregate(Aggregation { steps, cursor }),
+            timeout: common.timeout,
+            dialect: common.query.dialect,
+            schema: Arc::clone(schema),
+            query,
+            scorer: common.scorer,
+            json_form,
+            keys: None,
+            outputs,
+            shows_all_fields,
+        })
+    }
+}
+
+fn origin(schema: &Schema, name: &[u8], form: JsonForm) -> Option<Origin> {
+    let is_numeric = |number: &usize| matches!(schema.fields[*number].kind, FieldKind::Numeric);
+    let is_list = form == JsonForm::All && schema.source == crate::Source::Json;
+    match schema.find(name).filter(|number| is_numeric(number) && !is_list) {
+        _ if name == b"__key" => Some(Origin::Key),
+        Some(number) => Some(Origin::Column(number)),
+        None => schema.selector(name).map(Origin::Stored),
+    }
+}
+
+/// The properties that steps need of documents, besides `outputs`.
+///
+/// # Errors
+/// If a step needs one that an earlier `GROUPBY` has dropped.
+fn undefined<'s>(steps: &'s [Step], outputs: &[(Vec<u8>, Origin)]) -> Result<Vec<&'s [u8]>> {
+    let mut known: HashSet<&[u8]> = outputs.iter().map(|(name, _)| &**name).collect();
+    let (mut undefined, mut is_grouped) = (Vec::new(), false);
+    for step in steps {
+        for name in step.inputs() {
+            match known.insert(name) {
+                true if is_grouped => return Err(not_loaded(name)),
+                true => undefined.push(name),
+                false => {}
+            }
+        }
+        match step {
+            Step::Apply(_, name) => _ = known.insert(name),
+            Step::Group(keys, reducers) => {
+                known =
+                    keys.iter().chain(reducers.iter().map(|it| &it.name)).map(|it| &**it).collect();
+                is_grouped = true;
+            }
+            Step::Filter(_) | Step::Sort(..) | Step::Limit(_) => {}
+        }
+    }
+    Ok(undefined)
+}
+
+fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Result<()> {
+    let step = match option {
+        "APPLY" => {
+            let text = words.value(option)?;
+            let name = if words.take("AS") { words.value("AS")? } else { text };
+            Step::Apply(Expression::parse(text)?, check_name(name)?.to_vec())
+        }
+        "FILTER" => Step::Filter(Expression::parse(words.value(option)?)?),
+        "GROUPBY" => {
+            let (names, mut reducers) = (words.list(option)?.0, Vec::new());
+            limit(names.len(), MAX_OUTPUTS, "fields")?;
+            while words.take("REDUCE") {
+                reducers.push(Reducer::parse(words)?);
+                check_name(&reducers[reducers.len() - 1].name)?;
+                limit(reducers.len(), MAX_OUTPUTS, "reducers")?;
+            }
+            let keys = names.iter().map(|name| check_name(name).map(property));
+            Step::Group(keys.collect::<Result<_>>()?, reducers)
+        }
+        "SORTBY" => {
+            let (mut list, mut keys) = (words.list(option)?, Vec::new());
+            while let Some(name) = list.next() {
+                keys.push((property(name), direction(&mut list)));
+                limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;
+            }
+            let most = if words.take("MAX") { words.number("MAX")? } else { 0 };
+            Step::Sort(keys, if most == 0 { usize::MAX } else { most })
+        }
+        _ => {
+            let window = window(words)?;
+            // As in Redis, it replaces `MAX`.
+            if let Some(Step::Sort(_, most)) = steps.last_mut() {
+                *most = window.end;
+            }
+            Step::Limit(window)
+        }
+    };
+    steps.push(step);
+    Ok(())
+}
+
+fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor> {
+    let mut cursor = Cursor { count: 1000, max_idle: MAX_IDLE };
+    loop {
+        if words.take("COUNT") {
+            cursor.count = words.number::<std::num::NonZeroUsize>("COUNT")?.get();
+        } else if words.take("MAXIDLE") {
+            cursor.max_idle = words.number::<u64>("MAXIDLE")?.clamp(1, MAX_IDLE);
+        } else {
+            return Ok(cursor);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Parses the options that `FT.SEARCH` and `FT.AGGREGATE` share.
+
+use std::ops::Range;
+
+use super::{Defaults, MAX_OUTPUTS, Origin};
+use crate::document::JsonForm;
+use crate::error::{Result, SearchError, invalid, limit, quoted};
+use crate::index::Scorer;
+use crate::query::{Query, QueryOptions};
+use crate::schema::Schema;
+use crate::text::Language;
+use crate::words::{Words, bad};
+
+/// Maximum length of the name of a field in a row, in bytes. Each row has a copy, and a parsed path is
+/// far larger than its text.
+const LONGEST_NAME: usize = 4096;
+
+pub(super) struct Common<'a> {
+    pub query: QueryOptions<'a>,
+    pub scorer: Scorer,
+    pub timeout: u64,
+}
+
+impl<'a> Common<'a> {
+    pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> Common<'a> {
+        let (dialect, language) = (defaults.dialect, schema.language);
+        let query = QueryOptions { dialect, language, ..QueryOptions::default() };
+        Common { query, scorer, timeout: defaults.timeout }
+    }
+
+    pub fn parse(&mut self, option: &str, words: &mut Words<'a>, schema: &Schema) -> Result<()> {
+        let query = &mut self.query;
+        match option {
+            "VERBATIM" => query.is_verbatim = true,
+            "NOSTOPWORDS" => query.keeps_stop_words = true,
+            "INORDER" => query.proximity.is_ordered = true,
+            "SLOP" => query.proximity.slop = words.number::<i64>(option)?.try_into().ok(),
+            "LANGUAGE" => query.language = Language::parse(words.value(option)?)?,
+            "INFIELDS" => {
+                let names = words.list(option)?.0;
+                limit(names.len(), MAX_OUTPUTS, "fields")?;
+                query.fields = Some(names.iter().filter_map(|name| schema.find(name)).collect());
+            }
+            "PARAMS" => {
+                let pairs = words.list(option)?.0;
+                if pairs.len() % 2 == 1 {
+                    return Err(invalid("Parameters must be specified in PARAM VALUE pairs"));
+                }
+                for (name, value) in pairs.pairs() {
+                    if query.parameters.insert(name, value).is_some() {
+                        return Err(invalid(format!("Duplicate parameter `{}`", quoted(name))));
+                    }
+                }
+            }
+            "DIALECT" => {
+                query.dialect = words.number(option)?;
+                if !(1..=4).contains(&query.dialect) {
+                    return Err(bad(option, "Expected a number from 1 to 4"));
+                }
+            }
+            "SCORER" => self.scorer = Scorer::parse(words.value(option)?)?,
+            "TIMEOUT" => self.timeout = words.number(option)?,
+            // The count is always exact.
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" if words.take("STRING") => {}
+            "FORMAT" => return Err(SearchError::unsupported(b"FORMAT EXPAND")),
+            "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" | "EXPANDER" | "PAYLOAD" => {
+                return Err(SearchError::Unsupported(option.to_owned()));
+            }
+            _ => return Err(invalid(format!("Unknown argument `{option}`"))),
+        }
+        Ok(())
+    }
+
+    pub fn json_form(&self) -> JsonForm {
+        if self.query.dialect >= 3 { JsonForm::All } else { JsonForm::First }
+    }
+}
+
+/// Parses the arguments of `LIMIT`.
+pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
+    let (offset, count): (usize, usize) = (words.number("LIMIT")?, words.number("LIMIT")?);
+    if count == 0 && offset > 0 {
+        return Err(invalid("The `offset` of the LIMIT must be 0 when `num` is 0"));
+    }
+    Ok(offset..offset.saturating_add(count))
+}
+
+/// Parses `count name [AS alias] …`. Returns each name with the one that the row gives it.
+pub(super) fn named<'a>(words: &mut Words<'a>, option: &str) -> Result<Vec<(&'a [u8], &'a [u8])>> {
+    let (mut list, mut names) = (words.list(option)?, Vec::new());
+    while let Some(name) = list.next() {
+        let name = if option == "LOAD" { name.strip_prefix(b"@").unwrap_or(name) } else { name };
+        let alias = if list.take("AS") { list.value("AS")? } else { name };
+        names.push((check_name(name)?, check_name(alias)?));
+        limit(names.len(), MAX_OUTPUTS, "fields")?;
+    }
+    Ok(names)
+}
+
+pub(super) fn check_name(name: &[u8]) -> Result<&[u8]> {
+    limit(name.len(), LONGEST_NAME, "bytes in the name of a field").map(|()| name)
+}
+
+/// The distances that a query yields, by name.
+pub(super) fn distances(query: &Query) -> Result<Vec<(Vec<u8>, Origin)>> {
+    limit(query.ranges.len(), MAX_OUTPUTS, "fields")?;
+    let nearest = query.nearest.iter().map(|nearest| (&nearest.name, Origin::Nearest));
+    let ranges = query.ranges.iter().map(|(name, to)| (name, Origin::Range(to.clone())));
+    nearest.chain(ranges).map(|(name, origin)| Ok((check_name(name)?.to_vec(), origin))).collect()
+}
+
+pub(super) fn not_loaded(name: &[u8]) -> SearchError {
+    invalid(format!("Property `{}` not loaded nor in schema", quoted(name)))
+}

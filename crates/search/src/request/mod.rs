@@ -1,0 +1,165 @@
+//! A parsed `FT.SEARCH` or `FT.AGGREGATE`, and how the results of several nodes are merged.
+
+mod aggregate;
+mod common;
+mod search;
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::aggregate::{Aggregation, Pipeline};
+use crate::budget::{Budget, Host};
+use crate::document::JsonForm;
+use crate::error::Result;
+use crate::index::Scorer;
+use crate::query::{Query, Similarity};
+use crate::row::{Direction, Found, Rank, Row};
+use crate::schema::{FieldNumber, Schema, Selector};
+
+/// Maximum of `LIMIT` in a search, and of `KNN`.
+pub(crate) const MAX_RESULTS: usize = 1_000_000;
+/// Maximum number of fields in the result for a document, besides those of `*`.
+const MAX_OUTPUTS: usize = 1024;
+
+#[derive(Debug)]
+pub struct Request {
+    pub kind: Kind,
+    /// In milliseconds; 0 for no limit.
+    pub timeout: u64,
+    pub dialect: u32,
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) query: Query,
+    pub(crate) scorer: Scorer,
+    pub(crate) json_form: JsonForm,
+    /// The keys of `INKEYS`.
+    pub(crate) keys: Option<Vec<Vec<u8>>>,
+    /// The fields of each row, by name.
+    pub(crate) outputs: Vec<(Vec<u8>, Origin)>,
+    /// Whether the whole document follows them.
+    pub(crate) shows_all_fields: bool,
+}
+
+#[derive(Debug)]
+pub enum Kind {
+    Search(Listing),
+    Aggregate(Aggregation),
+}
+
+/// The settings that apply unless a request has its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Defaults {
+    pub dialect: u32,
+    pub timeout: u64,
+}
+
+/// Which documents of an index a request covers.
+#[derive(Clone, Copy)]
+pub enum Part<'a> {
+    /// All. The results are final.
+    Whole,
+    /// Those with these slots. The results must be [merged](Request::merge).
+    Slots(&'a dyn Fn(u16) -> bool),
+}
+
+/// The options of `FT.SEARCH`.
+#[derive(Debug)]
+pub struct Listing {
+    pub(crate) window: Range<usize>,
+    pub(crate) sort: Option<(Origin, Direction)>,
+    pub(crate) shows_content: bool,
+    pub(crate) shows_scores: bool,
+    pub(crate) shows_payloads: bool,
+    pub(crate) shows_sort_keys: bool,
+}
+
+/// The options of `WITHCURSOR`.
+#[derive(Clone, Copy, Debug)]
+pub struct Cursor {
+    /// Number of rows in each reply.
+    pub count: usize,
+    /// In milliseconds.
+    pub max_idle: u64,
+}
+
+/// Where a value of a row comes from.
+#[derive(Clone, Debug)]
+pub(crate) enum Origin {
+    Key,
+    Score,
+    /// The distance of `KNN`.
+    Nearest,
+    /// The distance of `VECTOR_RANGE`.
+    Range(Arc<Similarity>),
+    /// The number or the sort key that the index has.
+    Column(FieldNumber),
+    Stored(Selector),
+}
+
+impl Origin {
+    /// The field or the path that must be read from the store.
+    pub fn field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
+        match self {
+            Origin::Range(to) => Some(&schema.fields[to.field].selector.text),
+            Origin::Stored(selector) => Some(&selector.text),
+            Origin::Key | Origin::Score | Origin::Nearest | Origin::Column(_) => None,
+        }
+    }
+}
+
+impl Listing {
+    /// The order of the results.
+    pub(crate) fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
+        match &self.sort {
+            Some((_, direction)) => direction
+                .compare(&one.sort_key, &other.sort_key)
+                .then(direction.apply(one.order.cmp(&other.order))),
+            None => other.score.total_cmp(&one.score).then(by_distance(one, other)),
+        }
+    }
+}
+
+fn by_distance(one: &Rank, other: &Rank) -> Ordering {
+    one.distance.total_cmp(&other.distance).then(one.order.cmp(&other.order))
+}
+
+impl Request {
+    pub fn cursor(&self) -> Option<Cursor> {
+        if let Kind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
+    }
+
+    /// The fields of a hash that a row needs.
+    pub(crate) fn needed_fields(&self) -> Vec<&[u8]> {
+        let is_shown = matches!(self.kind, Kind::Search(Listing { shows_payloads: true, .. }));
+        let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
+        self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema)).chain(payload).collect()
+    }
+
+    /// The final results from those of [parts](Part::Slots) that cover each slot once.
+    ///
+    /// # Errors
+    /// Those of `host`, and of the expressions of an aggregation.
+    pub fn merge(&self, parts: Vec<Found>, host: &dyn Host) -> Result<Found> {
+        let mut total = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.total));
+        let mut rows: Vec<Row> = parts.into_iter().flat_map(|part| part.rows).collect();
+        rows.sort_by(|one, other| by_distance(&one.rank, &other.rank));
+        if let Some(nearest) = &self.query.nearest {
+            rows.truncate(nearest.count);
+            total = rows.len() as u64;
+        }
+        match &self.kind {
+            Kind::Search(listing) => {
+                rows.sort_by(|one, other| listing.compare(&one.rank, &other.rank));
+                rows.truncate(listing.window.end);
+                rows.drain(..listing.window.start.min(rows.len()));
+                Ok(Found { total, rows })
+            }
+            Kind::Aggregate(aggregation) => {
+                let budget = Budget::new(host);
+                let mut pipeline = Pipeline::new(&aggregation.steps, &budget);
+                rows.into_iter().try_for_each(|row| pipeline.push(row))?;
+                pipeline.finish(total)
+            }
+        }
+    }
+}

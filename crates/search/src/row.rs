@@ -1,0 +1,240 @@
+//! The results of a search, and their form between nodes.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use aryavarth_resp::Reply;
+
+use crate::words::parse_number;
+
+/// Approximate memory of a value or a name besides its bytes.
+const OVERHEAD: usize = 48;
+
+/// A value in a row.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Value {
+    #[default]
+    Null,
+    Number(f64),
+    Text(Vec<u8>),
+    List(Vec<Value>),
+}
+
+/// A document that was found, or the result of an aggregation.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Row {
+    pub key: Vec<u8>,
+    pub rank: Rank,
+    pub payload: Value,
+    pub fields: Vec<(Vec<u8>, Value)>,
+}
+
+/// What decides the place of a document in the results.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Rank {
+    pub score: f64,
+    /// The distance of `KNN`, otherwise 0.
+    pub distance: f64,
+    /// Older writes have lower numbers.
+    pub order: u64,
+    pub sort_key: Value,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Found {
+    /// Number of results before `LIMIT`.
+    pub total: u64,
+    pub rows: Vec<Row>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Ascending,
+    Descending,
+}
+
+impl Direction {
+    pub fn apply(self, ordering: Ordering) -> Ordering {
+        if self == Direction::Ascending { ordering } else { ordering.reverse() }
+    }
+
+    /// Missing values are last in both directions.
+    pub fn compare(self, one: &Value, other: &Value) -> Ordering {
+        let is_missing = |value: &Value| matches!(value, Value::Null);
+        is_missing(one).cmp(&is_missing(other)).then_with(|| self.apply(one.compare(other)))
+    }
+}
+
+impl Value {
+    pub(crate) fn number(&self) -> Option<f64> {
+        match self {
+            Value::Number(number) => Some(*number),
+            Value::Text(text) => parse_number(text),
+            Value::Null | Value::List(_) => None,
+        }
+    }
+
+    pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
+        match self {
+            Value::Number(number) => Some(number_text(*number).into_bytes().into()),
+            Value::Text(text) => Some(text.into()),
+            Value::Null | Value::List(_) => None,
+        }
+    }
+
+    pub(crate) fn is_true(&self) -> bool {
+        match self {
+            Value::Null => false,
+            Value::Number(number) => *number != 0.0,
+            Value::Text(text) => !text.is_empty(),
+            Value::List(items) => !items.is_empty(),
+        }
+    }
+
+    /// A total order: null, numbers, texts, lists.
+    pub(crate) fn compare(&self, other: &Value) -> Ordering {
+        let kind = |value: &Value| match value {
+            Value::Null => 0,
+            Value::Number(_) => 1,
+            Value::Text(_) => 2,
+            Value::List(_) => 3,
+        };
+        match (self, other) {
+            (Value::Number(one), Value::Number(other)) => (one + 0.0).total_cmp(&(other + 0.0)),
+            (Value::Text(one), Value::Text(other)) => one.cmp(other),
+            (Value::List(one), Value::List(other)) => {
+                let mut pairs = one.iter().zip(other).map(|(one, other)| one.compare(other));
+                pairs.find(|it| it.is_ne()).unwrap_or(one.len().cmp(&other.len()))
+            }
+            _ => kind(self).cmp(&kind(other)),
+        }
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        OVERHEAD
+            + match self {
+                Value::Null | Value::Number(_) => 0,
+                Value::Text(text) => text.len(),
+                Value::List(items) => items.iter().map(Value::memory).sum(),
+            }
+    }
+
+    fn encode(&self, reply: &mut Reply<'_>) {
+        match self {
+            Value::Null => reply.null(),
+            Value::Number(number) => reply.integer(number.to_bits() as i64),
+            Value::Text(text) => reply.bulk(text),
+            Value::List(items) => {
+                reply.array(items.len());
+                items.iter().for_each(|item| item.encode(reply));
+            }
+        }
+    }
+
+    fn decode(value: aryavarth_resp::Value) -> Value {
+        match value {
+            aryavarth_resp::Value::Integer(bits) => Value::Number(f64::from_bits(bits as u64)),
+            aryavarth_resp::Value::Bulk(text) => Value::Text(text),
+            aryavarth_resp::Value::Array(items) => {
+                Value::List(items.into_iter().map(Value::decode).collect())
+            }
+            _ => Value::Null,
+        }
+    }
+}
+
+/// A number as Redis shows it: an integer, or `%.12g` of C.
+pub(crate) fn number_text(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < 9e18 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:.11e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific.to_lowercase();
+    };
+    let trimmed = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => text.to_owned(),
+    };
+    match exponent.parse::<i32>().unwrap_or_default() {
+        exponent @ -4..12 => trimmed(&format!("{number:.*}", (11 - exponent) as usize)),
+        exponent => format!("{}e{exponent:+03}", trimmed(digits)),
+    }
+}
+
+impl Row {
+    pub(crate) fn get(&self, name: &[u8]) -> &Value {
+        let found = self.fields.iter().find(|(known, _)| known == name);
+        found.map_or(&Value::Null, |(_, value)| value)
+    }
+
+    pub(crate) fn set(&mut self, name: &[u8], value: Value) {
+        match self.fields.iter_mut().find(|(known, _)| known == name) {
+            Some(field) => field.1 = value,
+            None => self.fields.push((name.to_vec(), value)),
+        }
+    }
+
+    /// In bytes.
+    pub fn memory(&self) -> usize {
+        let fields = self.fields.iter().map(|(name, value)| OVERHEAD + name.len() + value.memory());
+        let values = self.rank.sort_key.memory() + self.payload.memory();
+        size_of::<Row>() + self.key.len() + values + fields.sum::<usize>()
+    }
+
+    fn decode(row: aryavarth_resp::Value) -> Option<Row> {
+        let aryavarth_resp::Value::Array(words) = row else { return None };
+        let mut words = words.into_iter();
+        let aryavarth_resp::Value::Integer(order) = words.next()? else { return None };
+        let mut values = words.map(Value::decode);
+        let (score, distance) = (values.next()?.number()?, values.next()?.number()?);
+        let rank = Rank { score, distance, order: order as u64, sort_key: values.next()? };
+        let (payload, Value::Text(key)) = (values.next()?, values.next()?) else { return None };
+        let mut fields = Vec::new();
+        while let Some(Value::Text(name)) = values.next() {
+            fields.push((name, values.next()?));
+        }
+        Some(Row { key, rank, payload, fields })
+    }
+}
+
+impl Found {
+    /// Writes the results of some shards for the node that merges them. Numbers keep all bits.
+    pub fn encode(&self, reply: &mut Reply<'_>) {
+        reply.array(1 + self.rows.len());
+        reply.integer(self.total as i64);
+        for Row { key, rank, payload, fields } in &self.rows {
+            reply.array(6 + 2 * fields.len());
+            reply.integer(rank.order as i64);
+            Value::Number(rank.score).encode(reply);
+            Value::Number(rank.distance).encode(reply);
+            rank.sort_key.encode(reply);
+            payload.encode(reply);
+            reply.bulk(key);
+            for (name, value) in fields {
+                reply.bulk(name);
+                value.encode(reply);
+            }
+        }
+    }
+
+    /// `None` unless [`encode`](Found::encode) has written the reply.
+    pub fn decode(reply: aryavarth_resp::Value) -> Option<Found> {
+        let aryavarth_resp::Value::Array(parts) = reply else { return None };
+        let mut parts = parts.into_iter();
+        let aryavarth_resp::Value::Integer(total) = parts.next()? else { return None };
+        Some(Found { total: total as u64, rows: parts.map(Row::decode).collect::<Option<_>>()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_have_twelve_digits() {
+        let numbers = [2.0 / 3.0, -1.5, 1.7e12, 5.960_464_477_539_063e-8, 1e30, f64::NAN, -0.0];
+        let texts = ["0.666666666667", "-1.5", "1700000000000", "5.96046447754e-08", "1e+30"];
+        assert_eq!(numbers.map(number_text)[..], [&texts[..], &["nan", "0"]].concat());
+    }
+}

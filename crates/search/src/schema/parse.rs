@@ -1,0 +1,99 @@
+//! Parses the arguments of `FT.CREATE`.
+
+use aryavarth_resp::Args;
+
+use super::{Schema, Selector, Source, fields};
+use crate::aggregate::Expression;
+use crate::error::{Result, SearchError, invalid, limit};
+use crate::text::{Language, STOP_WORDS, lower_case};
+use crate::words::{Words, bad};
+
+/// Each write of a key is compared with all prefixes.
+const MAX_PREFIXES: usize = 128;
+
+impl Schema {
+    /// Parses the arguments after the name of the index.
+    ///
+    /// # Errors
+    /// If one is malformed, or names a feature that this crate lacks.
+    pub fn parse(args: Args<'_>) -> Result<Schema> {
+        let mut words = Words(args);
+        let mut schema = Schema {
+            source: Source::Hash,
+            prefixes: Vec::new(),
+            filter: None,
+            language: Language::default(),
+            language_field: None,
+            score: 1.0,
+            score_field: None,
+            payload_field: None,
+            stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
+            has_own_stop_words: false,
+            hints: Vec::new(),
+            fields: Vec::new(),
+        };
+        // They are paths if `ON JSON` follows.
+        let (mut language_field, mut score_field, mut payload_field) = (None, None, None);
+        loop {
+            let option = words.keyword().ok_or_else(|| invalid("No schema found"))?;
+            match option.as_str() {
+                "SCHEMA" => break,
+                "LANGUAGE_FIELD" => language_field = Some(words.value(&option)?),
+                "SCORE_FIELD" => score_field = Some(words.value(&option)?),
+                "PAYLOAD_FIELD" => payload_field = Some(words.value(&option)?),
+                _ => schema.parse_option(option, &mut words)?,
+            }
+        }
+        let source = schema.source;
+        let selector = |text: Option<&[u8]>| text.map(|it| Selector::new(source, it)).transpose();
+        schema.language_field = selector(language_field)?;
+        schema.score_field = selector(score_field)?;
+        schema.payload_field = selector(payload_field)?;
+        if schema.prefixes.is_empty() {
+            schema.prefixes.push(Vec::new());
+        }
+        schema.fields = fields::parse_all(source, words)?;
+        Ok(schema)
+    }
+
+    fn parse_option(&mut self, option: String, words: &mut Words<'_>) -> Result<()> {
+        match option.as_str() {
+            "ON" => {
+                self.source = match words.keyword().as_deref() {
+                    Some("HASH") => Source::Hash,
+                    Some("JSON") => Source::Json,
+                    _ => return Err(invalid("Invalid rule type: ON takes HASH or JSON")),
+                };
+            }
+            "PREFIX" => {
+                self.prefixes = words.list(&option)?.0.iter().map(Vec::from).collect();
+                limit(self.prefixes.len(), MAX_PREFIXES, "prefixes")?;
+            }
+            "FILTER" => {
+                let text = words.value(&option)?;
+                self.filter = Some((text.to_vec(), Expression::parse(text)?));
+            }
+            "LANGUAGE" => self.language = Language::parse(words.value(&option)?)?,
+            "SCORE" => {
+                self.score = words.number(&option)?;
+                if !(0.0..=1.0).contains(&self.score) {
+                    return Err(bad(&option, "Expected a number from 0 to 1"));
+                }
+            }
+            "STOPWORDS" => {
+                let list = words.list(&option)?.0;
+                self.stop_words = list.iter().map(|word| lower_case(word.to_vec())).collect();
+                self.has_own_stop_words = true;
+            }
+            "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
+                self.hints.push(option);
+            }
+            // An index has all keys with its prefixes, and lasts until it is dropped.
+            "SKIPINITIALSCAN" | "TEMPORARY" | "INDEXALL" => {
+                return Err(SearchError::Unsupported(option));
+            }
+            _ => return Err(invalid(format!("Unknown argument `{option}`"))),
+        }
+        Ok(())
+    }
+}

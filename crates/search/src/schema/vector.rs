@@ -1,0 +1,129 @@
+//! Fields with vectors, and the bytes of their numbers.
+
+use aryavarth_vectors::{GraphOptions, Metric, Shape};
+use half::{bf16, f16};
+
+use crate::error::{Result, SearchError, invalid, limit};
+use crate::words::{Words, bad};
+
+const MAX_DIMENSIONS: usize = 32_768;
+const METRICS: [(&str, Metric); 3] =
+    [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VectorField {
+    pub shape: Shape,
+    pub number_type: NumberType,
+    /// `EF_RUNTIME`
+    pub effort: Option<usize>,
+    pub epsilon: f32,
+}
+
+/// How a hash or a parameter has a number, in little-endian order. Distances use 32 bits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NumberType {
+    pub name: &'static str,
+    pub bytes: usize,
+    decode: fn(&[u8]) -> Vec<f32>,
+}
+
+const NUMBER_TYPES: [NumberType; 6] = [
+    NumberType { name: "FLOAT32", bytes: 4, decode: |it| each(it, f32::from_le_bytes) },
+    NumberType {
+        name: "FLOAT64",
+        bytes: 8,
+        decode: |it| each(it, |bytes| f64::from_le_bytes(bytes) as f32),
+    },
+    NumberType {
+        name: "FLOAT16",
+        bytes: 2,
+        decode: |it| each(it, |bytes| f16::from_le_bytes(bytes).into()),
+    },
+    NumberType {
+        name: "BFLOAT16",
+        bytes: 2,
+        decode: |it| each(it, |bytes| bf16::from_le_bytes(bytes).into()),
+    },
+    NumberType { name: "INT8", bytes: 1, decode: |it| each(it, |[byte]| (byte as i8).into()) },
+    NumberType { name: "UINT8", bytes: 1, decode: |it| each(it, |[byte]| byte.into()) },
+];
+
+fn each<const N: usize>(bytes: &[u8], decode: impl Fn([u8; N]) -> f32) -> Vec<f32> {
+    bytes.as_chunks().0.iter().map(|number| decode(*number)).collect()
+}
+
+impl VectorField {
+    /// Parses `FLAT|HNSW count name value …`.
+    pub fn parse(words: &mut Words<'_>) -> Result<VectorField> {
+        let mut graph = match words.keyword().as_deref() {
+            Some("FLAT") => None,
+            Some("HNSW") => Some(GraphOptions { m: 16, ef_construction: 200 }),
+            Some(name @ "SVS-VAMANA") => return Err(SearchError::Unsupported(name.to_owned())),
+            _ => return Err(bad("vector similarity algorithm", "Unknown argument")),
+        };
+        let mut options = words.list("vector similarity number of parameters")?;
+        let (mut number_type, mut dimensions, mut metric) = (None, None, None);
+        let (mut effort, mut epsilon) = (None, 0.01);
+        while let Some(option) = options.keyword() {
+            let unknown = || bad(&option, "Unknown argument");
+            match (option.as_str(), &mut graph) {
+                ("TYPE", _) => {
+                    let found = NUMBER_TYPES.into_iter().find(|it| options.take(it.name));
+                    number_type = Some(found.ok_or_else(unknown)?);
+                }
+                ("DISTANCE_METRIC", _) => {
+                    let found = METRICS.into_iter().find(|(name, _)| options.take(name));
+                    metric = Some(found.ok_or_else(unknown)?.1);
+                }
+                ("DIM", _) => dimensions = Some(positive(&mut options, &option)?),
+                // They only say how Redis allocates memory.
+                ("INITIAL_CAP" | "BLOCK_SIZE", _) => _ = options.number::<u64>(&option)?,
+                ("M", Some(graph)) => graph.m = positive(&mut options, &option)?,
+                ("EF_CONSTRUCTION", Some(graph)) => {
+                    graph.ef_construction = positive(&mut options, &option)?;
+                }
+                ("EF_RUNTIME", Some(_)) => effort = Some(positive(&mut options, &option)?),
+                ("EPSILON", Some(_)) => epsilon = options.number(&option)?,
+                ("COMPRESSION" | "RERANK", _) => return Err(SearchError::Unsupported(option)),
+                _ => return Err(unknown()),
+            }
+        }
+        let missing = |name| invalid(format!("Missing mandatory parameter of a vector: {name}"));
+        let dimensions = dimensions.ok_or_else(|| missing("DIM"))?;
+        limit(dimensions, MAX_DIMENSIONS, "dimensions")?;
+        if !(0.0..f32::INFINITY).contains(&epsilon) {
+            return Err(bad("EPSILON", "Expected a number from 0 on"));
+        }
+        let metric = metric.ok_or_else(|| missing("DISTANCE_METRIC"))?;
+        let number_type = number_type.ok_or_else(|| missing("TYPE"))?;
+        Ok(VectorField { shape: Shape { dimensions, metric, graph }, number_type, effort, epsilon })
+    }
+
+    pub fn metric_name(&self) -> &'static str {
+        METRICS.iter().find(|(_, metric)| *metric == self.shape.metric).map_or("", |row| row.0)
+    }
+
+    /// The numbers in these bytes, or why they are no vector of this field.
+    pub fn decode(&self, bytes: &[u8]) -> std::result::Result<Vec<f32>, String> {
+        let (length, expected) = (bytes.len(), self.shape.dimensions * self.number_type.bytes);
+        if length != expected {
+            return Err(format!(
+                "vector blob size ({length}) does not match index's expected size ({expected})."
+            ));
+        }
+        self.check((self.number_type.decode)(bytes))
+    }
+
+    pub fn check(&self, vector: Vec<f32>) -> std::result::Result<Vec<f32>, String> {
+        let (length, expected) = (vector.len(), self.shape.dimensions);
+        if length != expected {
+            return Err(format!("vector has {length} numbers instead of {expected}"));
+        }
+        let is_finite = vector.iter().fold(true, |all, number| all & number.is_finite());
+        is_finite.then_some(vector).ok_or_else(|| "vector has a number that is not finite".into())
+    }
+}
+
+fn positive(words: &mut Words<'_>, option: &str) -> Result<usize> {
+    Ok(words.number::<std::num::NonZeroU32>(option)?.get() as usize)
+}

@@ -1,0 +1,127 @@
+//! Splits text into words, and finds their stems.
+
+use rust_stemmers::{Algorithm, Stemmer};
+
+use crate::error::{Result, SearchError, invalid, quoted};
+
+/// The words that Redis leaves out by default.
+pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on \
+    or such that the their then there these they this to was will with";
+
+/// Shorter words of documents are not stemmed.
+pub(crate) const SHORTEST_STEMMED: usize = 4;
+
+const LANGUAGES: &[(&str, Algorithm)] = &[
+    ("english", Algorithm::English),
+    ("arabic", Algorithm::Arabic),
+    ("danish", Algorithm::Danish),
+    ("dutch", Algorithm::Dutch),
+    ("finnish", Algorithm::Finnish),
+    ("french", Algorithm::French),
+    ("german", Algorithm::German),
+    ("greek", Algorithm::Greek),
+    ("hungarian", Algorithm::Hungarian),
+    ("italian", Algorithm::Italian),
+    ("norwegian", Algorithm::Norwegian),
+    ("portuguese", Algorithm::Portuguese),
+    ("romanian", Algorithm::Romanian),
+    ("russian", Algorithm::Russian),
+    ("spanish", Algorithm::Spanish),
+    ("swedish", Algorithm::Swedish),
+    ("tamil", Algorithm::Tamil),
+    ("turkish", Algorithm::Turkish),
+];
+
+const MISSING_LANGUAGES: &str =
+    "armenian basque catalan chinese hindi indonesian irish lithuanian nepali serbian yiddish";
+
+/// A row of the table of languages. The default is English.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Language(u8);
+
+impl Language {
+    pub fn parse(name: &[u8]) -> Result<Language> {
+        let is_named = |known: &str| known.as_bytes().eq_ignore_ascii_case(name);
+        match LANGUAGES.iter().position(|(known, _)| is_named(known)) {
+            Some(row) => Ok(Language(row as u8)),
+            None if MISSING_LANGUAGES.split(' ').any(is_named) => {
+                Err(SearchError::Unsupported(format!("the language {}", quoted(name))))
+            }
+            None => Err(invalid("No such language")),
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        LANGUAGES[usize::from(self.0)].0
+    }
+
+    /// The stem of a word in lower case.
+    pub fn stem(self, word: &[u8]) -> Vec<u8> {
+        let stemmer = Stemmer::create(LANGUAGES[usize::from(self.0)].1);
+        match str::from_utf8(word) {
+            // The time of some stemmers grows with the square of the length.
+            Ok(word) if word.len() <= 64 => stemmer.stem(word).into_owned().into_bytes(),
+            _ => word.to_vec(),
+        }
+    }
+}
+
+pub(crate) fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Reads while `is_part` accepts characters. A backslash makes it accept the next sign, and is removed.
+/// Also returns the number of bytes that were read.
+pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
+    let (mut word, mut length) = (Vec::new(), 0);
+    loop {
+        let (byte, step) = match text[length..] {
+            [b'\\', sign, ..] if !sign.is_ascii_alphanumeric() => (sign, 2),
+            [byte, ..] if is_part(byte) => (byte, 1),
+            _ => return (word, length),
+        };
+        word.push(byte);
+        length += step;
+    }
+}
+
+/// The words of a text, in lower case. A backslash makes the next character part of the word.
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut bytes = text.iter().copied();
+    std::iter::from_fn(move || {
+        let mut word = Vec::new();
+        while let Some(byte) = bytes.next() {
+            match byte {
+                b'\\' => word.extend(bytes.next()),
+                _ if is_word_byte(byte) => word.push(byte),
+                _ if word.is_empty() => {}
+                _ => break,
+            }
+        }
+        (!word.is_empty()).then(|| lower_case(word))
+    })
+}
+
+pub(crate) fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
+    match str::from_utf8(&text) {
+        Ok(unicode) if !unicode.is_ascii() => {
+            // `str::to_lowercase` depends on the next letter, so a prefix could differ from its word.
+            unicode.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
+        }
+        _ => {
+            text.make_ascii_lowercase();
+            text
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_separates_words_unless_it_is_escaped() {
+        let found: Vec<_> = words("Über-all,\nsnake_case a\\-B 3.14 \\".as_bytes()).collect();
+        assert_eq!(found, ["über", "all", "snake_case", "a-b", "3", "14"].map(str::as_bytes));
+    }
+}

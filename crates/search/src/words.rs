@@ -1,0 +1,66 @@
+//! Reads the arguments of a command in order.
+
+use std::str::FromStr;
+
+use aryavarth_resp::Args;
+
+use crate::error::{Result, SearchError, invalid, quoted};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Words<'a>(pub Args<'a>);
+
+impl<'a> Words<'a> {
+    pub fn peek(&self) -> Option<&'a [u8]> {
+        self.0.get(0)
+    }
+
+    pub fn next(&mut self) -> Option<&'a [u8]> {
+        let word = self.peek()?;
+        self.0 = self.0.from(1);
+        Some(word)
+    }
+
+    /// The next word in upper case.
+    pub fn keyword(&mut self) -> Option<String> {
+        self.next().map(|word| quoted(word).to_ascii_uppercase())
+    }
+
+    /// Passes the next word if it is `keyword`.
+    pub fn take(&mut self, keyword: &str) -> bool {
+        self.0.is(0, keyword) && self.next().is_some()
+    }
+
+    /// The argument of an option.
+    pub fn value(&mut self, option: &str) -> Result<&'a [u8]> {
+        self.next().ok_or_else(|| bad(option, "Expected an argument, but none provided"))
+    }
+
+    pub fn number<T: FromStr>(&mut self, option: &str) -> Result<T> {
+        let word = self.value(option)?;
+        parse(word).ok_or_else(|| bad(option, "Could not convert argument to expected type"))
+    }
+
+    /// A count, and so many words.
+    pub fn list(&mut self, option: &str) -> Result<Words<'a>> {
+        let count: usize = self.number(option)?;
+        if count > self.0.len() {
+            return Err(bad(option, "Expected an argument, but none provided"));
+        }
+        let (list, rest) = self.0.split_at(count);
+        self.0 = rest;
+        Ok(Words(list))
+    }
+}
+
+pub(crate) fn bad(option: &str, why: &str) -> SearchError {
+    invalid(format!("Bad arguments for {option}: {why}"))
+}
+
+pub(crate) fn parse<T: FromStr>(word: &[u8]) -> Option<T> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// A number, which may be infinite. Zero has no sign.
+pub(crate) fn parse_number(word: &[u8]) -> Option<f64> {
+    parse::<f64>(word.trim_ascii()).filter(|number| !number.is_nan()).map(|number| number + 0.0)
+}

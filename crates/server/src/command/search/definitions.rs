@@ -1,0 +1,292 @@
+//! Creates, changes and drops indexes. The commands whose names have `_` are those that a Redis sends to
+//! its replicas.
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_indexer::{Definition, command_error};
+use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
+use aryavarth_topology::Database;
+
+use super::{IfMissing, UNKNOWN, find};
+use crate::command::Command;
+use crate::proxy::replay;
+use crate::run::{ServerContext, ServerHandler};
+use crate::scripting::function_store::Locks;
+use crate::scripting::functions::{INDEX_EXISTS, Libraries};
+use crate::search::call::{call_of, check_permission};
+use crate::search::question::{DuringSearch, Question};
+
+const SCAN: &str = "O(1); the index then reads all keys in the background";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    changing("ft.create", create, -5).denyoom().docs("Creates a search index", "8.0.0", SCAN),
+    changing("ft.alter", alter, -6).denyoom().docs("Adds fields to an index", "8.0.0", SCAN),
+    changing("ft.dropindex", drop_index, -2).about_all_keys().docs(
+        "Removes an index; with DD also its keys",
+        "8.0.0",
+        "O(1), or O(N) for N keys",
+    ),
+    changing("ft.drop", drop_index, -2)
+        .about_all_keys()
+        .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
+        .deprecated("8.0.0", "`FT.DROPINDEX`"),
+    Command::new("ft.del", delete_key)
+        .arity(-3)
+        .write()
+        .key(2, "RM delete")
+        .docs("Deletes a key, if the index exists", "8.0.0", "O(1)")
+        .deprecated("8.0.0", "`DEL`"),
+    changing("ft.aliasadd", add_alias, 3).docs("Gives an index another name", "8.0.0", "O(1)"),
+    changing("ft.aliasupdate", add_alias, 3).docs("Moves an alias to an index", "8.0.0", "O(1)"),
+    changing("ft.aliasdel", remove_alias, 2).docs("Removes an alias", "8.0.0", "O(1)"),
+    Command::new("ft._list", list).arity(1).readonly().docs(
+        "Names all indexes",
+        "8.0.0",
+        "O(N) for N indexes",
+    ),
+    Command::new("ft._check", check).arity(-3).readonly().docs(
+        "For `aryavarth migrate`: fails if FT.CREATE would refuse the definition",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._createifnx", create, -5).docs("As FT.CREATE, for a replica", "8.0.0", SCAN),
+    changing("ft._alterifnx", alter, -6).docs("As FT.ALTER, for a replica", "8.0.0", SCAN),
+    changing("ft._dropindexifx", drop_index, -2).about_all_keys().docs(
+        "As FT.DROPINDEX, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._dropifx", drop_index, -2).about_all_keys().docs(
+        "As FT.DROP, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._aliasaddifnx", add_alias, 3).docs(
+        "As FT.ALIASADD, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._aliasdelifx", remove_alias, 2).docs(
+        "As FT.ALIASDEL, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+];
+
+const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+    Command::new(name, run).arity(arity).flags("write noscript")
+}
+
+/// Whether the command is one for a replica, which may get it twice.
+fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
+    cx.spec.name.starts_with("ft._")
+}
+
+/// Changes the definitions on another thread, and replies `OK` once that is durable.
+fn change(
+    cx: &mut ServerContext<'_, '_>,
+    reply: &mut Reply<'_>,
+    change: impl Fn(&mut Libraries) -> CommandResult + Send + 'static,
+) -> CommandResult {
+    let locks = if cx.mode == Mode::Transaction { Locks::Held } else { Locks::Free };
+    cx.offload_ok(reply, move |server| {
+        server.scripting.functions.change_with(&server.data, &server.primary, locks, change)
+    })
+}
+
+/// `FT.CREATE index [option …] SCHEMA field …`
+fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    Definition::check_length(args).map_err(command_error)?;
+    let definition =
+        Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)?;
+    check_permission(cx, &definition, KeyFlags::ACCESS)?;
+    // A change would replace stored functions that are invalid.
+    cx.server().scripting.functions.libraries(&cx.server().data)?;
+    // Only a source may replace an index: a client may lack permission for the old one.
+    let may_replace = cx.session.sender.is_trusted();
+    let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
+    change(cx, reply, move |libraries| {
+        match libraries.find_index(&definition.name) {
+            Some(_) if !is_repeatable => return Err(INDEX_EXISTS),
+            Some(known) if known.id == definition.id => return Ok(()),
+            Some(_) if !may_replace => return Err(INDEX_EXISTS),
+            _ => {}
+        }
+        kept.iter().for_each(|index| index.retry());
+        libraries.add_index(definition.clone())
+    })
+}
+
+/// `FT._CHECK index [option …] SCHEMA field …`
+fn check(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    Definition::check_length(args).map_err(command_error)?;
+    Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `FT.ALTER index SCHEMA ADD field …`
+fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (name, is_repeatable) = (find(cx, &args[1], UNKNOWN)?.name.clone(), is_repeatable(cx));
+    if args.is(2, "SKIPINITIALSCAN") {
+        return Err(CommandError::text("ERR SKIPINITIALSCAN is not supported"));
+    }
+    if !args.is(2, "SCHEMA") || !args.is(3, "ADD") {
+        return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
+    }
+    Definition::check_length(args).map_err(command_error)?;
+    let fields = OwnedRequest::copy(args.from(4));
+    change(cx, reply, move |libraries| {
+        let old = libraries.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
+        let words = OwnedRequest::of(old.words.args().iter().chain(fields.args().iter()));
+        match Definition::new(&name, words) {
+            Ok(new) => libraries.add_index(Definition { aliases: old.aliases.clone(), ..new }),
+            Err(why) if is_repeatable && why.to_string().starts_with("Duplicate field") => Ok(()),
+            Err(why) => Err(command_error(why)),
+        }
+    })
+}
+
+/// `FT.DROPINDEX index [DD]`, `FT.DROP index [KEEPDOCS]`
+fn drop_index(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let is_old = matches!(cx.spec.name, "ft.drop" | "ft._dropifx");
+    let removes_keys = match args.get(2).map(<[u8]>::to_ascii_uppercase).as_deref() {
+        _ if args.len() > 3 => return Err(CommandError::Syntax),
+        None | Some(b"") => is_old,
+        Some(b"DD") => true,
+        Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
+        Some(_) => return Err(CommandError::Syntax),
+    };
+    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
+    if is_repeatable(cx) && libraries.find_index(&args[1]).is_none() {
+        reply.ok();
+        return Ok(());
+    }
+    let definition = find(cx, &args[1], IfMissing::Text("Unknown Index name"))?;
+    let name = definition.name.clone();
+    let forget = move |libraries: &mut Libraries| {
+        libraries.indexes.remove(&name);
+        Ok(())
+    };
+    // A Redis sends its replicas the removal of each key.
+    if !removes_keys || is_repeatable(cx) {
+        return change(cx, reply, forget);
+    }
+    check_permission(cx, &definition, KeyFlags::DELETE)?;
+    let (call, words) = (call_of(cx, &definition)?, OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]));
+    let question = Question { call, definition, words };
+    if cx.mode == Mode::Transaction {
+        let keys = question.names(cx.server(), &question.begin(cx.server())?)?;
+        cx.data().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
+        change(cx, reply, forget)?;
+        keys.iter().for_each(|key| cx.data().remove(key));
+        return Ok(());
+    }
+    // The keys first, so that the command can be repeated after a failure.
+    cx.offload_ok(reply, move |server| {
+        let keys = question.names(server, &question.begin(server)?)?;
+        let running = question.call.begin(&server.data, 0)?;
+        let host = running.host();
+        let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
+        let mut applier = applier.map_err(CommandError::because)?;
+        for batch in keys.chunks(1000) {
+            batch.iter().for_each(|key| applier.add(&cmd("DEL").arg(key), 0));
+            if let Some(refused) = applier.flush(0).map_err(CommandError::because)?.pop() {
+                return Err(CommandError::new(refused.error));
+            }
+        }
+        server.scripting.functions.change(&server.data, &server.primary, forget)
+    })
+}
+
+/// `FT.DEL index key [DD]`. As in Redis, it deletes the key also without `DD`.
+fn delete_key(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() > 3 + usize::from(args.is(3, "DD")) {
+        return Err(CommandError::Syntax);
+    }
+    find(cx, &args[1], UNKNOWN)?;
+    let exists = cx.data().exists(&args[2])?;
+    if exists {
+        cx.data().remove(&args[2]);
+    }
+    reply.integer(i64::from(exists));
+    Ok(())
+}
+
+/// `FT.ALIASADD alias index`, `FT.ALIASUPDATE alias index`
+fn add_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    const MISSING: IfMissing = IfMissing::Text("Unknown index name (or name is an alias itself)");
+    if find(cx, &args[2], MISSING)?.name != args[2] {
+        return Err(MISSING.error(b""));
+    }
+    Definition::check_name(&args[1]).map_err(command_error)?;
+    // The user needs permission for the index that loses the alias, too.
+    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
+    libraries
+        .find_index(&args[1])
+        .map_or(Ok(()), |old| check_permission(cx, old, KeyFlags::ACCESS))?;
+    let (alias, name, may_move) =
+        (args[1].to_vec(), args[2].to_vec(), cx.spec.name != "ft.aliasadd");
+    change(cx, reply, move |libraries| {
+        if libraries.indexes.contains_key(&alias) {
+            return Err(CommandError::text("Alias conflicts with an existing index name"));
+        }
+        if take_alias(libraries, &alias) && !may_move {
+            return Err(CommandError::text("Alias already exists"));
+        }
+        let definition = libraries.indexes.get_mut(&name).ok_or_else(|| MISSING.error(&name))?;
+        Arc::make_mut(definition).aliases.insert(alias.clone());
+        libraries.check_indexes()
+    })
+}
+
+/// `FT.ALIASDEL alias`
+fn remove_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    const MISSING: IfMissing = IfMissing::Text("Alias does not exist");
+    let (alias, is_repeatable) = (args[1].to_vec(), is_repeatable(cx));
+    if !(is_repeatable && cx.session.sender.is_trusted()) {
+        find(cx, &alias, MISSING)?;
+    }
+    change(cx, reply, move |libraries| match take_alias(libraries, &alias) || is_repeatable {
+        true => Ok(()),
+        false => Err(MISSING.error(&alias)),
+    })
+}
+
+/// Removes an alias. Returns whether an index had it.
+fn take_alias(libraries: &mut Libraries, alias: &[u8]) -> bool {
+    let owner = libraries.indexes.values_mut().find(|it| it.aliases.contains(alias));
+    owner.is_some_and(|definition| Arc::make_mut(definition).aliases.remove(alias))
+}
+
+/// `FT._LIST`
+fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
+    reply.set(libraries.indexes.len());
+    for name in libraries.indexes.keys() {
+        match str::from_utf8(name) {
+            Ok(text) if !text.contains(['\r', '\n']) => reply.simple(text),
+            _ => reply.bulk(name),
+        }
+    }
+    Ok(())
+}

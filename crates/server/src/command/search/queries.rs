@@ -1,0 +1,190 @@
+//! Reads indexes. Each command runs on another thread; in a sharded cluster, it asks all shards.
+
+use std::sync::Arc;
+
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_indexer::{Definition, answer_for, command_error};
+use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
+use aryavarth_search::{
+    Counts, Host, Kind, Part, write_field_list, write_info, write_rows, write_search,
+};
+use aryavarth_values::integer::parse_i64;
+
+use super::{IfMissing, find};
+use crate::command::Command;
+use crate::run::{ServerContext, ServerHandler};
+use crate::search::question::{MALFORMED, Question, ask, ask_shards};
+
+const MATCHES: &str = "O(N) for N documents that match";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    reading("ft.search", query, -3).docs(
+        "Finds documents by text, tags, numbers, places and vectors",
+        "8.0.0",
+        MATCHES,
+    ),
+    reading("ft.aggregate", query, -3).docs(
+        "Groups, sorts and transforms the documents of a query",
+        "8.0.0",
+        MATCHES,
+    ),
+    reading("ft.cursor", cursor, -4).docs(
+        "READ returns the next rows of an aggregation; DEL ends it",
+        "8.0.0",
+        "O(N) for N rows",
+    ),
+    reading("ft.info", info, 2).docs("Describes an index, once it has all keys", "8.0.0", "O(1)"),
+    reading("ft.tagvals", tags, 3).docs(
+        "Lists the distinct tags of a field",
+        "8.0.0",
+        "O(N) for N tags",
+    ),
+    reading("ft.mget", get, -3)
+        .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
+        .deprecated("8.0.0", "`HGETALL`"),
+    // Without the category, it gets another thread than the search that waits for it.
+    Command::new("ft._part", part)
+        .arity(-5)
+        .flags("readonly noscript no_multi")
+        .categories("dangerous")
+        .docs("For nodes of a cluster: answers a search for some shards", "8.0.0", MATCHES),
+];
+
+const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+    Command::new(name, run).arity(arity).readonly().about_all_keys()
+}
+
+/// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`
+fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    ask(cx, (definition, args), reply, |question, server, reply| {
+        let words = question.words.args();
+        let request = question.parse(words, server)?;
+        let running = question.call.begin(&server.data, request.timeout)?;
+        let found = question.find(server, (words, &request), &running)?;
+        match (&request.kind, request.cursor()) {
+            (Kind::Search(listing), _) => write_search(listing, &found, reply),
+            (Kind::Aggregate(_), None) => write_rows(found.total, &found.rows, reply),
+            (Kind::Aggregate(_), Some(options)) => {
+                let cursor = (question.definition.id, options);
+                server.search.cursors.open(cursor, found, &server.data.memory, reply)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// `FT.CURSOR READ index cursor [COUNT count]`, `FT.CURSOR DEL index cursor`
+fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let index = find(cx, &args[2], IfMissing::NoSuchIndex)?.id;
+    let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
+    if args.is(1, "DEL") && args.len() == 4 {
+        return cx.offload_ok(reply, move |server| server.search.cursors.remove(index, id));
+    }
+    let count = match args.len() {
+        4 if args.is(1, "READ") => None,
+        6 if args.is(1, "READ") && args.is(4, "COUNT") => {
+            let count = parse_i64(&args[5]).and_then(|count| usize::try_from(count).ok());
+            Some(count.ok_or(CommandError::NotAnInteger)?).filter(|count| *count > 0)
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    cx.offload(reply, move |server, reply| server.search.cursors.read(index, id, count, reply))
+}
+
+/// `FT.INFO index`
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NotFound)?;
+    ask(cx, (definition, args), reply, |question, server, reply| {
+        let (Question { definition, words, .. }, running) = (question, question.begin(server)?);
+        let add = |sum: Counts, part: &Value| match part.elements() {
+            [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
+                indexed: sum.indexed + *indexed as u64,
+                failed: sum.failed + *failed as u64,
+            }),
+            _ => Err(MALFORMED),
+        };
+        let parts = ask_shards(server, definition, words.args(), &running.host())?;
+        let counts =
+            parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
+        running.read(&server.search, definition, |index, _| {
+            let counts = counts.unwrap_or_else(|| index.counts(Part::Whole));
+            write_info(&definition.name, index, counts, reply);
+            Ok(())
+        })
+    })
+}
+
+/// `FT.TAGVALS index field`
+fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    ask(cx, (definition, args), reply, |question, server, reply| {
+        let running = question.begin(server)?;
+        let tags = question.names(server, &running)?;
+        reply.set(tags.len());
+        tags.iter().for_each(|tag| reply.bulk(tag));
+        Ok(())
+    })
+}
+
+/// `FT.MGET index key …`
+fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    ask(cx, (definition, args), reply, |question, server, reply| {
+        let keys = question.words.args().from(2);
+        let count = keys.len().to_string();
+        let start =
+            ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
+        let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
+        let (request, running) = (question.parse(words.args(), server)?, question.begin(server)?);
+        let mut rows = question.find(server, (words.args(), &request), &running)?.rows;
+        rows.sort_by(|one, other| one.key.cmp(&other.key));
+        reply.array(keys.len());
+        for key in keys.iter() {
+            match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
+                Ok(place) => {
+                    // A request can name a large key many times.
+                    running.host().charge(rows[place].memory()).map_err(command_error)?;
+                    write_field_list(&rows[place], reply);
+                }
+                Err(_) => reply.null(),
+            }
+        }
+        Ok(())
+    })
+}
+
+/// `FT._PART definition count word … shard …`
+fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.session.sender != Sender::Node {
+        return Err(CommandError::text("ERR only the nodes of a cluster send FT._PART"));
+    }
+    let count = parse_i64(&args[2]).and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|count| (2..args.len() - 3).contains(count)).ok_or(MALFORMED)?;
+    let definition = Arc::new(Definition::of_library(&args[1]).map_err(command_error)?);
+    ask(cx, (definition, args.from(3)), reply, move |question, server, reply| {
+        let (words, shards) = question.words.args().split_at(count);
+        let (indexer, definition) = (&server.search, &question.definition);
+        answer_for(&server.data, shards, |part, queues| {
+            if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
+                let request = question.parse(words, server)?;
+                let running = question.call.begin(&server.data, request.timeout)?.of_shards(queues);
+                let found = running
+                    .read(indexer, definition, |it, host| it.search(&request, part, host))?;
+                found.encode(reply);
+                return Ok(());
+            }
+            let running = question.begin(server)?.of_shards(queues);
+            if words.is(0, "FT.INFO") {
+                let counts =
+                    running.read(indexer, definition, |index, _| Ok(index.counts(part)))?;
+                reply.array(2);
+                [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
+            } else {
+                reply.bulks(question.own_names(server, &running, words, part)?.iter());
+            }
+            Ok(())
+        })
+    })
+}

@@ -1,0 +1,88 @@
+//! What a search takes from its connection: the user's permissions, and the writes that it must see.
+
+use std::sync::Arc;
+
+use aryavarth::Effect;
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_cluster::clock;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_data::handles::copies::OVERHEAD;
+use aryavarth_indexer::{Call, Definition, Uncommitted};
+use aryavarth_search::Source;
+use aryavarth_topology::{Database, ELEMENTS};
+
+use crate::run::ServerContext;
+
+const OTHER_DATABASE: CommandError = CommandError::text("Cannot create index on db != 0");
+const IN_SHARDED_TRANSACTION: CommandError = CommandError::text(
+    "ERR a search reads all shards, and a transaction or a script only one: send it by itself",
+);
+const NO_PERMISSION: CommandError =
+    CommandError::text("NOPERM User does not have the required permissions to query the index");
+
+/// Fails unless the user may do this with all keys that an index may have.
+pub(crate) fn check_permission(
+    cx: &mut ServerContext<'_, '_>,
+    definition: &Definition,
+    access: KeyFlags,
+) -> CommandResult {
+    if cx.session.database != Database::FIRST {
+        return Err(OTHER_DATABASE);
+    }
+    let user = cx.session.login.last_seen();
+    let mut prefixes = definition.schema.prefixes.iter();
+    let is_permitted = cx.session.sender.is_trusted()
+        || prefixes.all(|prefix| user.permits_prefix(cx.spec, prefix, access));
+    if is_permitted { Ok(()) } else { Err(NO_PERMISSION) }
+}
+
+/// What a command needs to see the writes that a read of a key would see.
+pub(crate) fn call_of(
+    cx: &mut ServerContext<'_, '_>,
+    definition: &Definition,
+) -> Result<Call, CommandError> {
+    let (data, queue_id) = (&*cx.server().data, cx.call.queue_id);
+    let access = &cx.turn.access;
+    let is_replicated = data.cluster.is_some() && !data.is_sharded();
+    let mut call = Call {
+        client: Arc::clone(cx.session.caller().flags),
+        sender: cx.session.sender,
+        clock: access.clock,
+        earlier: Vec::new(),
+        uncommitted: Uncommitted::default(),
+        shard: (is_replicated && access.records_lock.is_none()).then_some(queue_id),
+        is_loading: (cx.session.sender != Sender::Server).then(|| cx.server().loading.flag()),
+        began: clock::monotonic(),
+    };
+    let sees_uncommitted = cx.data().sees_uncommitted();
+    match cx.mode {
+        Mode::Transaction if data.is_sharded() => return Err(IN_SHARDED_TRANSACTION),
+        _ if !sees_uncommitted => {}
+        Mode::Single => call.earlier = cx.data().propose_gathered(),
+        Mode::Transaction => copy_uncommitted(&mut call, cx, definition)?,
+    }
+    Ok(call)
+}
+
+fn copy_uncommitted(
+    call: &mut Call,
+    cx: &mut ServerContext<'_, '_>,
+    definition: &Definition,
+) -> CommandResult {
+    let mut charge = cx.server().data.charge(call.sender);
+    let (schema, mut has_room) = (&definition.schema, true);
+    cx.queue().each_uncommitted(|write| {
+        let is_element = write.keyspace == ELEMENTS.number && schema.source == Source::Hash;
+        if is_element || schema.covers(write.key) {
+            let length = if let Effect::Set { value, .. } = write.effect { value.len() } else { 0 };
+            has_room = has_room && charge.take(write.key.len() + length + OVERHEAD);
+            has_room.then(|| call.uncommitted.add(write));
+        }
+    });
+    if let Some(newest) = cx.queue().newest_uncommitted() {
+        cx.call.depend_on(newest);
+    }
+    if has_room { Ok(()) } else { Err(NO_MEMORY) }
+}

@@ -1,0 +1,175 @@
+//! A command that reads an index. In a sharded cluster it asks the leaders of all shards. Each node has one
+//! index for all its replicas, and answers for the slots that the request names.
+//!
+//! ```text
+//!  FT._PART definition count word … shard …      the words are a command; a shard is `id:first-last`
+//! ```
+//!
+//! The request has the whole definition, as a node may not know of a new index yet.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_cluster::clock;
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_data::handles::copies::OVERHEAD;
+use aryavarth_indexer::{Call, Definition, Running, command_error};
+use aryavarth_resp::{Args, Command, OwnedRequest, Reply, Value, cmd};
+use aryavarth_search::{Defaults, Found, Host, Part, Request};
+use aryavarth_topology::Database;
+
+use super::call::call_of;
+use crate::proxy::replay::{Duty, Leaders};
+use crate::run::ServerContext;
+use crate::server::Server;
+
+/// How long a request is repeated while shards move or have no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+pub(crate) const MALFORMED: CommandError =
+    CommandError::text("ERR a node has sent a malformed part of a search");
+
+/// A command that reads an index.
+pub(crate) struct Question {
+    pub call: Call,
+    pub definition: Arc<Definition>,
+    /// The command, the name of the index, and the arguments.
+    pub words: OwnedRequest,
+}
+
+/// Runs `answer` on another thread.
+pub(crate) fn ask(
+    cx: &mut ServerContext<'_, '_>,
+    (definition, args): (Arc<Definition>, Args<'_>),
+    reply: &mut Reply<'_>,
+    answer: impl FnOnce(&Question, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
+) -> CommandResult {
+    // For the copy of the request, and for its parsed form.
+    let bytes = 4 * args.bytes() + args.len() * OVERHEAD;
+    if !cx.server().data.charge(cx.session.sender).take(bytes) {
+        return Err(NO_MEMORY);
+    }
+    let memory = cx.server().data.memory.hold(bytes);
+    let question =
+        Question { call: call_of(cx, &definition)?, definition, words: OwnedRequest::copy(args) };
+    cx.offload(reply, move |server, reply| {
+        let _memory = memory;
+        answer(&question, server, reply)
+    })
+}
+
+fn defaults(server: &Server) -> Defaults {
+    let config = server.config.current();
+    Defaults {
+        dialect: config.search_default_dialect,
+        timeout: config.search_timeout.0.unsigned_abs(),
+    }
+}
+
+impl Question {
+    pub fn begin<'q>(&'q self, server: &'q Server) -> Result<Running<'q>, CommandError> {
+        self.call.begin(&server.data, defaults(server).timeout)
+    }
+
+    pub fn parse(&self, words: Args<'_>, server: &Server) -> Result<Request, CommandError> {
+        let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
+        parse(&self.definition.schema, words.from(2), defaults(server)).map_err(command_error)
+    }
+
+    pub fn find(
+        &self,
+        server: &Arc<Server>,
+        (words, request): (Args<'_>, &Request),
+        running: &Running<'_>,
+    ) -> Result<Found, CommandError> {
+        // Other nodes may have other defaults.
+        let options = [("DIALECT", u64::from(request.dialect)), ("TIMEOUT", request.timeout)];
+        let options = options.map(|(name, number)| [name.to_owned(), number.to_string()]);
+        let options = options.as_flattened().iter().map(String::as_bytes);
+        let host = &running.host();
+        if server.data.is_sharded()
+            && let words = OwnedRequest::of(words.iter().chain(options))
+            && let Some(replies) = ask_shards(server, &self.definition, words.args(), host)?
+        {
+            let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
+            return request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error);
+        }
+        let indexer = &server.search;
+        running
+            .read(indexer, &self.definition, |index, host| index.search(request, Part::Whole, host))
+    }
+
+    /// The tags of `FT.TAGVALS`. For another command, the keys of the index.
+    pub fn names(
+        &self,
+        server: &Arc<Server>,
+        running: &Running<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let words = self.words.args();
+        let Some(replies) = ask_shards(server, &self.definition, words, &running.host())? else {
+            return self.own_names(server, running, words, Part::Whole);
+        };
+        let names = replies.iter().flat_map(Value::elements).filter_map(Value::bytes);
+        Ok(names.collect::<BTreeSet<_>>().into_iter().map(Vec::from).collect())
+    }
+
+    pub fn own_names(
+        &self,
+        server: &Server,
+        running: &Running<'_>,
+        words: Args<'_>,
+        part: Part<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        running.read(&server.search, &self.definition, |index, host| {
+            let copy = |name: &[u8]| host.charge(name.len() + OVERHEAD).map(|()| name.to_vec());
+            match words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) {
+                Some(field) => index.tags(field, part)?.map(copy).collect(),
+                None => index.keys(part).map(copy).collect(),
+            }
+        })
+    }
+}
+
+/// Lasts while its search does.
+pub(crate) struct DuringSearch<'h>(pub &'h dyn Host);
+
+impl Duty for DuringSearch<'_> {
+    fn check(&self) -> Result<(), String> {
+        self.0.check().map_err(|error| error.to_string())
+    }
+
+    fn has_ended(&self) -> bool {
+        self.0.check().is_err()
+    }
+}
+
+/// The replies of leaders that cover each slot once. `None` unless the cluster is sharded.
+///
+/// # Errors
+/// If a shard does not answer: a part of the results would look like all.
+pub(crate) fn ask_shards(
+    server: &Arc<Server>,
+    definition: &Definition,
+    words: Args<'_>,
+    host: &dyn Host,
+) -> Result<Option<Vec<Value>>, CommandError> {
+    let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
+    let start = cmd("FT._PART").arg(definition.to_library()).number(words.len() as u64);
+    let (command, deadline) =
+        (words.iter().fold(start, Command::arg), clock::monotonic() + LEADER_TIMEOUT);
+    loop {
+        let replies = leaders.ask_each_once(&command, Database::FIRST);
+        host.check().map_err(command_error)?;
+        let replies = replies.map_err(|why| CommandError::new(format!("CLUSTERDOWN {why}")))?;
+        let failure =
+            |it: &Value| if let Value::Error(text) = it { Some(text.to_string()) } else { None };
+        let Some(text) = replies.iter().find_map(failure) else { return Ok(Some(replies)) };
+        let is_passing = ["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code));
+        if !is_passing || clock::monotonic() > deadline {
+            return Err(CommandError::new(text));
+        }
+        std::thread::sleep(RETRY_DELAY);
+    }
+}

@@ -1,0 +1,166 @@
+//! A search of a replicated server or of a sharded cluster has all acknowledged writes, or fails.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, eventually, eventually_some,
+};
+
+use crate::replicated::{self, ask, connect, expect, roles, shown};
+
+const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA shelf TAG page NUMERIC title TEXT \
+                      place VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+const COUNT: &str = "FT.SEARCH books * LIMIT 0 0";
+const BOOKS: u8 = 90;
+
+fn book(number: u8) -> String {
+    let (title, place) = (["red,fox", "dog"][usize::from(number % 2)], char::from(b'!' + number));
+    format!("HSET book:{number} shelf s{} page {number} title {title} place {place}", number % 7)
+}
+
+/// Sends a write until it is acknowledged.
+fn write(client: &mut Client, line: &str) {
+    let words: Vec<&str> = line.split(' ').collect();
+    eventually(line, || matches!(client.ask(&words), Outcome::Answered(_)));
+}
+
+fn fill(cluster: &TestCluster) {
+    let mut client = Client::new(cluster.addresses());
+    (0..BOOKS).for_each(|number| write(&mut client, &book(number)));
+    write(&mut client, CREATE);
+    (0..3).for_each(|node| assert_eq!(answer(cluster, node, "FT._LIST"), "[books]"));
+}
+
+/// The first reply that is no error. Unlike a wrong answer, an error may pass.
+fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
+    let words: Vec<&str> = line.split(' ').collect();
+    let reply = || connect(cluster, node).ask(&words).ok().filter(|reply| !reply.has_error());
+    shown(&eventually_some(line, reply))
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
+    let mut cluster = replicated::start();
+    fill(&cluster);
+    let [leader, behind, third] = roles(&cluster);
+    assert_eq!(answer(&cluster, behind, COUNT), "[90]");
+    let mut pinned = connect(&cluster, behind);
+    expect(&mut pinned, &[("READONLY", "OK")]);
+    expect(&mut pinned, &[(COUNT, "[90]"), ("CONFIG SET loglevel debug", "OK")]);
+    expect(&mut connect(&cluster, leader), &[("CONFIG SET raft-log-keep 0", "OK")]);
+
+    // It keeps running, so its index has the old keys when the snapshot arrives.
+    cluster.signal(behind, "-STOP");
+    let mut client = Client::new(vec![cluster.address(leader).to_owned()]);
+    for line in ["DEL book:1 book:2 book:3", "HSET book:4 page 400"] {
+        write(&mut client, line);
+    }
+    let mut link = connect(&cluster, leader);
+    // Its socket takes only a part of these.
+    let filler = format!("SET filler {}", "x".repeat(100_000));
+    (0..300).for_each(|_| _ = ask(&mut link, &filler));
+    write(&mut client, "DEL book:5");
+    cluster.signal(behind, "-CONT");
+    eventually("no snapshot arrives", || cluster.has_said(behind, "snapshot installed") > 0);
+    cluster.await_whole();
+
+    let id = cluster.id(behind).to_string();
+    eventually("the leader stays", || cluster.operate(third, &["transfer", "1", &id]).0 == Some(0));
+    let changed = "FT.SEARCH books @page:[100,+inf] NOCONTENT";
+    assert_eq!(answer(&cluster, behind, COUNT), "[86]");
+    assert_eq!(answer(&cluster, behind, changed), "[1 book:4]");
+
+    write(&mut Client::new(cluster.addresses()), "DEL book:4");
+    cluster.kill(behind);
+    for node in [leader, third] {
+        assert_eq!(answer(&cluster, node, COUNT), "[85]");
+        assert_eq!(answer(&cluster, node, changed), "[0]");
+    }
+}
+
+fn read_cursor(connection: &mut Connection) -> Vec<String> {
+    let mut line = "FT.AGGREGATE books * SORTBY 1 @page MAX 99 WITHCURSOR COUNT 40".to_owned();
+    let mut pages = Vec::new();
+    while !line.ends_with(" 0") {
+        let reply = ask(connection, &line);
+        let (rows, cursor) = reply.trim_end_matches(']').rsplit_once(' ').unwrap();
+        pages.push(rows.to_owned());
+        line = format!("FT.CURSOR READ books {cursor}");
+    }
+    pages
+}
+
+#[test]
+fn shards_answer_as_a_single_server() {
+    let (cluster, server) = (TestCluster::start(3, 3), TestServer::new().start());
+    let mut single = server.client();
+    (0..BOOKS).map(book).chain([CREATE.to_owned()]).for_each(|line| _ = ask(&mut single, &line));
+    cluster.await_spread();
+    fill(&cluster);
+    for line in [
+        "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",
+        "FT.SEARCH books fox LIMIT 0 0",
+        "FT.AGGREGATE books * GROUPBY 1 @shelf REDUCE AVG 1 @page AS mean SORTBY 1 @shelf",
+        "FT.TAGVALS books shelf",
+    ] {
+        let wanted = ask(&mut single, line);
+        (0..3).for_each(|node| assert_eq!(answer(&cluster, node, line), wanted, "{line}"));
+    }
+    let mut node = connect(&cluster, 1);
+    for query in [
+        "@shelf:{s2}=>[KNN 4 @place $x AS d]",
+        "@place:[VECTOR_RANGE 10 $x]=>{$YIELD_DISTANCE_AS: d}",
+    ] {
+        let mut words = vec!["FT.SEARCH", "books", query];
+        words.extend("PARAMS 2 x ! SORTBY d RETURN 2 d page DIALECT 2".split(' '));
+        let wanted = shown(&single.ask(&words).unwrap());
+        assert!(wanted.starts_with("[4 book:"), "{wanted}");
+        assert_eq!(shown(&node.ask(&words).unwrap()), wanted);
+    }
+    assert!(answer(&cluster, 2, "FT.INFO books").contains(" num_docs 90 "));
+    let pages = read_cursor(&mut node);
+    assert_eq!((pages.len(), pages), (3, read_cursor(&mut single)));
+
+    expect(&mut node, &[("FT.DROPINDEX books DD", "OK"), ("FT._LIST", "[]")]);
+    (0..3).for_each(|node| assert_eq!(answer(&cluster, node, "KEYS *"), "[]"));
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
+    let mut cluster = TestCluster::start(3, None);
+    fill(&cluster);
+    let shards =
+        |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
+    let (mut link, is_over) = (connect(&cluster, 0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let searches = scope.spawn(|| {
+            let (begun, mut complete) = (Instant::now(), 0);
+            while !is_over.load(Ordering::Relaxed) && begun.elapsed() < 3 * TIMEOUT {
+                let reply = link.ask(&COUNT.split(' ').collect::<Vec<_>>()).unwrap();
+                if !matches!(reply, Reply::Error(_)) {
+                    assert_eq!(shown(&reply), "[90]");
+                    complete += 1;
+                }
+            }
+            complete
+        });
+        let (before, mut client) = (shards(&cluster), Client::new(cluster.addresses()));
+        (0..200).for_each(|key| write(&mut client, &format!("SET {key} {}", "x".repeat(2000))));
+        for node in 0..3 {
+            expect(&mut connect(&cluster, node), &[("CONFIG SET shard-split-size 70000", "OK")]);
+        }
+        eventually("no shard is split", || shards(&cluster) > before);
+        let id = cluster.id(2).to_string();
+        eventually("the leaders stay", || {
+            cluster.operate(0, &["transfer", "all", &id]).0 == Some(0)
+        });
+        cluster.kill(2);
+        assert_eq!(answer(&cluster, 1, COUNT), "[90]");
+        is_over.store(true, Ordering::Relaxed);
+        assert!(searches.join().unwrap() > 0);
+    });
+}

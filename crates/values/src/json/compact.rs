@@ -1,0 +1,126 @@
+//! Turns JSON or CBOR into compact text. It builds no tree, which could take a hundred times the memory.
+
+use std::fmt;
+
+use serde::de::{self, DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::typed_array::TypedArray;
+
+/// `None` if the text is malformed, or nested too deeply.
+pub(super) fn from_text(text: &[u8]) -> Option<Vec<u8>> {
+    let mut compact = Vec::with_capacity(text.len());
+    let mut parser = serde_json::Deserializer::from_slice(text);
+    Append(&mut compact).deserialize(&mut parser).ok()?;
+    parser.end().ok().map(|()| compact)
+}
+
+/// The result needs a check: CBOR allows deeper nesting, and other names than strings.
+pub(super) fn from_cbor(mut bytes: &[u8]) -> Option<Vec<u8>> {
+    let Compact(text) = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 128).ok()?;
+    bytes.is_empty().then_some(text)
+}
+
+struct Compact(Vec<u8>);
+
+impl<'de> Deserialize<'de> for Compact {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Compact, D::Error> {
+        let mut text = Vec::new();
+        Append(&mut text).deserialize(from).map(|()| Compact(text))
+    }
+}
+
+/// Appends one value to a text.
+pub(super) struct Append<'t>(pub &'t mut Vec<u8>);
+
+impl Append<'_> {
+    pub fn scalar<E: de::Error>(self, value: impl Serialize) -> Result<(), E> {
+        serde_json::to_writer(self.0, &value).map_err(E::custom)
+    }
+
+    /// Redis writes an exponent without `+`.
+    pub fn float<E: de::Error>(self, number: f64) -> Result<(), E> {
+        let start = self.0.len();
+        Append(self.0).scalar(number)?;
+        if let Some(at) = self.0[start..].iter().position(|byte| *byte == b'+') {
+            self.0.remove(start + at);
+        }
+        Ok(())
+    }
+
+    /// Ends an array or an object, each of whose elements was followed by a comma.
+    pub fn close(self, bracket: u8) {
+        self.0.pop_if(|last| *last == b',');
+        self.0.push(bracket);
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Append<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Append<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.scalar(())
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<(), E> {
+        self.scalar(())
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
+        self.scalar(value)
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<(), E> {
+        self.scalar(number)
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<(), E> {
+        self.scalar(number)
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
+        self.float(number)
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
+        self.scalar(text)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
+        self.0.push(b'[');
+        while elements.next_element_seed(Append(self.0))?.is_some() {
+            self.0.push(b',');
+        }
+        self.close(b']');
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
+        self.0.push(b'{');
+        while members.next_key_seed(Append(self.0))?.is_some() {
+            self.0.push(b':');
+            members.next_value_seed(Append(self.0))?;
+            self.0.push(b',');
+        }
+        self.close(b'}');
+        Ok(())
+    }
+
+    /// `ciborium` presents a value with a tag as a variant with these two fields.
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<(), A::Error> {
+        let (_, fields) = tagged.variant::<String>()?;
+        fields.tuple_variant(2, TypedArray(self.0))
+    }
+}

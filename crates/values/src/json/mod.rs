@@ -1,0 +1,76 @@
+//! JSON documents. The state is the compact text, so a read of the whole document parses nothing.
+//!
+//! In an RDB file, version 3 is one string with the text, and version 4 one string with CBOR.
+
+mod compact;
+#[cfg(test)]
+mod tests;
+mod typed_array;
+
+use aryavarth::ValueTag;
+
+use crate::module::{DataType, Header};
+use crate::rdb::{ModuleField, ModuleReader};
+use crate::types::{TypeInfo, is_module, is_root};
+
+const CBOR_VERSION: u16 = 4;
+/// Upper bound for the text of one byte of CBOR, in bytes. Floats of 16 bits grow most.
+const TEXT_OF_CBOR_BYTE: usize = 10;
+
+/// The text of a document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Json(pub Vec<u8>);
+
+impl Json {
+    /// The length of the record with this text. Its header is the type, and an empty body.
+    pub fn record_length(text: &[u8]) -> usize {
+        2 + text.len()
+    }
+}
+
+impl DataType for Json {
+    const INFO: TypeInfo = TypeInfo::new(9, "ReJSON-RL").summary("JSON.GET");
+    const RDB_VERSION: u16 = 3;
+
+    fn decode(state: &[u8]) -> Option<Json> {
+        // The text is not compared with the result: another release may print floats differently.
+        compact::from_text(state).map(Json)
+    }
+
+    fn decode_stored(state: &[u8]) -> Option<Json> {
+        Some(Json(state.to_vec()))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Json> {
+        let bytes = from.string()?;
+        let text = match from.version() {
+            // `1e15` has the longest compact text, `1000000000000000.0`.
+            Json::RDB_VERSION => {
+                from.charge(4 * bytes.len()).and_then(|()| compact::from_text(&bytes))
+            }
+            CBOR_VERSION => {
+                from.charge(TEXT_OF_CBOR_BYTE * bytes.len())?;
+                compact::from_cbor(&bytes)
+            }
+            _ => None,
+        }?;
+        // For the encoded state, and its check.
+        from.charge(text.len()).map(|()| Json(text))
+    }
+
+    fn write_rdb(&self) -> Vec<ModuleField> {
+        vec![ModuleField::String(self.encode())]
+    }
+}
+
+/// The compact text, if this record of the store is a document.
+pub fn text_of(tag: ValueTag, value: &[u8]) -> Option<&[u8]> {
+    if !is_module(tag) || is_root(tag) || value.first() != Some(&Json::INFO.number) {
+        return None;
+    }
+    Header::of_packed(value).map(|(header, _)| header.state)
+}

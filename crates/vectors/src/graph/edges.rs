@@ -1,0 +1,80 @@
+//! The adjacency lists, and the number of edges that lead to each node.
+//!
+//! `diskann` writes through shared references, hence the atomics. Only one thread writes, and no
+//! search runs meanwhile.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
+
+use crate::rows::Rows;
+
+/// With fewer incoming edges, a node or a pair of nodes is easily cut off.
+pub(super) const MIN_INCOMING: u32 = 3;
+
+pub(super) struct Edges {
+    /// The length of the list, and then room for `max_degree` targets.
+    lists: Rows<AtomicU32>,
+    incoming: Rows<AtomicU32>,
+    pub max_degree: usize,
+    /// Nodes whose count of incoming edges has changed and is below the minimum.
+    weak: Mutex<Vec<u32>>,
+}
+
+impl Edges {
+    pub fn new(max_degree: usize) -> Edges {
+        let (lists, incoming) = (Rows::new(1 + max_degree), Rows::new(1));
+        Edges { lists, incoming, max_degree, weak: Mutex::default() }
+    }
+
+    pub fn grow_to(&mut self, slots: u32) {
+        self.lists.grow_to(slots);
+        self.incoming.grow_to(slots);
+    }
+
+    pub fn memory(&self) -> usize {
+        self.lists.memory() + self.incoming.memory()
+    }
+
+    #[inline]
+    pub fn of(&self, node: u32) -> impl ExactSizeIterator<Item = u32> {
+        let row = self.lists.row(node);
+        row[1..][..row[0].load(Relaxed) as usize].iter().map(|target| target.load(Relaxed))
+    }
+
+    pub fn incoming(&self, node: u32) -> u32 {
+        self.incoming[node].load(Relaxed)
+    }
+
+    pub fn replace(&self, node: u32, targets: &[u32]) {
+        for target in self.of(node) {
+            self.count(target, -1);
+        }
+        self.lists[node].store(0, Relaxed);
+        self.append(node, targets);
+    }
+
+    pub fn append(&self, node: u32, targets: &[u32]) {
+        let row = self.lists.row(node);
+        let mut length = row[0].load(Relaxed);
+        debug_assert!(length as usize + targets.len() <= self.max_degree);
+        for (slot, &target) in row[1 + length as usize..].iter().zip(targets) {
+            slot.store(target, Relaxed);
+            self.count(target, 1);
+            length += 1;
+        }
+        row[0].store(length, Relaxed);
+    }
+
+    pub fn take_weak(&self) -> Vec<u32> {
+        std::mem::take(&mut self.weak.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn count(&self, target: u32, change: i32) {
+        let count = self.incoming(target).wrapping_add_signed(change);
+        self.incoming[target].store(count, Relaxed);
+        if count < MIN_INCOMING {
+            self.weak.lock().unwrap_or_else(PoisonError::into_inner).push(target);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A Vamana graph over the codes. `diskann` searches, links, prunes and repairs it.
+//!
+//! This file has the life of a node: see [`State`]. Adding and removing only note work.
+
+mod edges;
+mod library;
+mod saved;
+mod search;
+mod store;
+mod work;
+
+use diskann::graph::DiskANNIndex;
+use diskann::graph::config::{Builder, MaxDegree, PruneKind};
+use roaring::RoaringBitmap;
+
+use crate::GraphOptions;
+use crate::code::Coder;
+use crate::nodes::Nodes;
+use store::{State, Store};
+use work::Sweep;
+
+pub(crate) struct Graph {
+    library: DiskANNIndex<Store>,
+    options: GraphOptions,
+    /// The linked and the removed nodes.
+    passable: RoaringBitmap,
+    unlinked: RoaringBitmap,
+    removed: RoaringBitmap,
+    /// The detached nodes that wait for the next sweep.
+    detached: RoaringBitmap,
+    /// Linked nodes without an incoming edge. Each search scans them.
+    orphans: RoaringBitmap,
+    sweep: Option<Sweep>,
+    /// Until loading ends: the fingerprints and nodes of the saved graph, sorted.
+    claims: Option<Vec<(u64, u32)>>,
+    changes: u64,
+    /// Counts calls of `work`, which take turns in the kind of work that comes first.
+    turn: usize,
+}
+
+impl Graph {
+    pub fn new(coder: Coder, options: GraphOptions) -> Graph {
+        // HNSW allows 2 * M edges. Here a list grows to a little more, and is pruned to less.
+        let m = options.m.clamp(8, 64);
+        let (pruned_degree, max_degree) = (2 * m - m / 2, 2 * m + m / 4);
+        // A longer list costs time in proportion, and adds little recall.
+        let list = (options.ef_construction / 3).clamp(max_degree.max(32), 400);
+        let kind = PruneKind::TriangleInequality;
+        let config = Builder::new(pruned_degree, MaxDegree::new(max_degree), list, kind)
+            .build()
+            .expect("the degrees and the list are clamped to valid values");
+        Graph {
+            library: DiskANNIndex::new(config, Store::new(coder, max_degree), None),
+            options,
+            passable: RoaringBitmap::new(),
+            unlinked: RoaringBitmap::new(),
+            removed: RoaringBitmap::new(),
+            detached: RoaringBitmap::new(),
+            orphans: RoaringBitmap::new(),
+            sweep: None,
+            claims: Some(Vec::new()),
+            changes: 0,
+            turn: 0,
+        }
+    }
+
+    pub fn nodes(&self) -> &Nodes {
+        &self.store().nodes
+    }
+
+    pub fn nodes_mut(&mut self) -> &mut Nodes {
+        &mut self.store_mut().nodes
+    }
+
+    pub fn unlinked(&self) -> usize {
+        self.unlinked.len() as usize
+    }
+
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// The bytes besides those of the nodes.
+    pub fn memory(&self) -> usize {
+        let store = self.store();
+        let claims = self.claims.as_deref().map_or(0, size_of_val);
+        let bitmaps = store.nodes.slots() as usize / 2;
+        store.edges.memory() + store.states.memory() + claims + bitmaps
+    }
+
+    /// The node for a new vector: its saved node if it has one. The caller stores the code.
+    pub fn add(&mut self, fingerprint: u64) -> u32 {
+        if let Some(node) = self.saved_node(fingerprint) {
+            self.store_mut().states[node] = State::Linked;
+            self.passable.insert(node);
+            return node;
+        }
+        let node = self.store_mut().allocate(State::Unlinked);
+        self.unlinked.insert(node);
+        node
+    }
+
+    pub fn remove(&mut self, node: u32) {
+        if self.unlinked.remove(node) {
+            self.store_mut().release(node);
+        } else {
+            self.store_mut().states[node] = State::Removed;
+            self.removed.insert(node);
+            self.orphans.remove(node);
+        }
+    }
+
+    fn store(&self) -> &Store {
+        &self.library.data_provider
+    }
+
+    fn store_mut(&mut self) -> &mut Store {
+        &mut self.library.data_provider
+    }
+}
+
+#[cfg(test)]
+impl Graph {
+    /// Checks that the states, the sets and the counts of edges agree.
+    pub fn check(&self) {
+        let store = self.store();
+        let mut incoming = vec![0; store.nodes.slots() as usize];
+        for node in 0..store.nodes.slots() {
+            let targets: RoaringBitmap = store.edges.of(node).collect();
+            assert_eq!(targets.len() as usize, store.edges.of(node).len());
+            assert!(!targets.contains(node));
+            targets.iter().for_each(|target| incoming[target as usize] += 1);
+        }
+        for node in 0..store.nodes.slots() {
+            let (state, incoming) = (store.states[node], incoming[node as usize]);
+            assert_eq!(store.edges.incoming(node), incoming);
+            assert_eq!(self.passable.contains(node), store.is_passable(node));
+            assert_eq!(self.unlinked.contains(node), state == State::Unlinked);
+            assert_eq!(self.removed.contains(node), state == State::Removed);
+            assert_eq!(self.orphans.contains(node), state == State::Linked && incoming == 0);
+            let has_document = store.nodes.document(node).is_some();
+            assert_eq!(has_document, matches!(state, State::Linked | State::Unlinked));
+            if matches!(state, State::Free | State::Unlinked) {
+                assert_eq!((incoming, store.edges.of(node).len()), (0, 0));
+            }
+        }
+        assert!(store.entries.iter().all(|&node| store.is_passable(node)));
+    }
+
+    /// The number of linked nodes to which no path leads from the first entry.
+    pub fn unreachable(&self) -> u64 {
+        let mut unseen = self.passable.clone();
+        let mut stack = self.store().entries[..1].to_vec();
+        while let Some(node) = stack.pop() {
+            if unseen.remove(node) {
+                stack.extend(self.store().edges.of(node));
+            }
+        }
+        (unseen - &self.removed).len()
+    }
+}

@@ -1,0 +1,138 @@
+//! Saves the edges, and gives them back to the same vectors after a restart.
+//!
+//! The format is little-endian: the count of nodes (4 bytes); for each node its fingerprint (8),
+//! the count of its edges (1) and their targets (4 each); a checksum (8). The seed of the checksum
+//! covers the version and the shape.
+
+use roaring::RoaringBitmap;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::Graph;
+use super::store::State;
+use super::work::Sweep;
+
+const VERSION: usize = 1;
+const MIN_NODE_BYTES: usize = 9;
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}
+
+impl Graph {
+    pub fn save(&self) -> Vec<u8> {
+        let store = self.store();
+        let (mut count, mut edges) = (0u32, 0);
+        // The saved nodes are numbered without gaps.
+        let numbers: Vec<Option<u32>> = (0..store.nodes.slots())
+            .map(|node| {
+                (store.is_passable(node) || store.states[node] == State::Unclaimed).then(|| {
+                    edges += store.edges.of(node).len();
+                    count += 1;
+                    count - 1
+                })
+            })
+            .collect();
+        let mut bytes = Vec::with_capacity(12 + count as usize * MIN_NODE_BYTES + 4 * edges);
+        bytes.extend(count.to_le_bytes());
+        for node in (0..store.nodes.slots()).filter(|&node| numbers[node as usize].is_some()) {
+            bytes.extend(store.nodes.fingerprints[node].to_le_bytes());
+            let degree = bytes.len();
+            bytes.push(0);
+            for target in store.edges.of(node).filter_map(|target| numbers[target as usize]) {
+                bytes.extend(target.to_le_bytes());
+                bytes[degree] += 1;
+            }
+        }
+        bytes.extend(self.checksum(&bytes));
+        bytes
+    }
+
+    /// Fills a new graph with unclaimed nodes. After `None`, the graph must be dropped.
+    pub fn load(&mut self, saved: &[u8]) -> Option<()> {
+        let (mut bytes, checksum) = saved.split_last_chunk()?;
+        if *checksum != self.checksum(bytes) {
+            return None;
+        }
+        let count = u32::from_le_bytes(take(&mut bytes)?);
+        if count as usize > bytes.len() / MIN_NODE_BYTES {
+            return None;
+        }
+        let store = self.store_mut();
+        store.edges.grow_to(count);
+        let mut claims = Vec::with_capacity(count as usize);
+        let mut last_source = vec![u32::MAX; count as usize];
+        for _ in 0..count {
+            let node = store.allocate(State::Unclaimed);
+            let fingerprint = u64::from_le_bytes(take(&mut bytes)?);
+            store.nodes.fingerprints[node] = fingerprint;
+            claims.push((fingerprint, node));
+            let [degree] = take(&mut bytes)?;
+            if usize::from(degree) > store.edges.max_degree {
+                return None;
+            }
+            for _ in 0..degree {
+                let target = u32::from_le_bytes(take(&mut bytes)?);
+                let previous = std::mem::replace(last_source.get_mut(target as usize)?, node);
+                if target == node || previous == node {
+                    return None;
+                }
+                store.edges.append(node, &[target]);
+            }
+        }
+        store.edges.take_weak();
+        claims.sort_unstable();
+        self.claims = Some(claims);
+        bytes.is_empty().then_some(())
+    }
+
+    pub(super) fn saved_node(&self, fingerprint: u64) -> Option<u32> {
+        let claims = self.claims.as_ref()?;
+        let start = claims.partition_point(|claim| claim.0 < fingerprint);
+        let equal = claims[start..].iter().take_while(|claim| claim.0 == fingerprint);
+        equal.map(|claim| claim.1).find(|&node| self.store().states[node] == State::Unclaimed)
+    }
+
+    pub fn end_loading(&mut self) {
+        let Some(claims) = self.claims.take() else { return };
+        let saved = 0..claims.len() as u32;
+        let store = &self.library.data_provider;
+        let unclaimed: RoaringBitmap =
+            saved.clone().filter(|&node| store.states[node] == State::Unclaimed).collect();
+        if unclaimed.len() > self.passable.len() {
+            return self.forget_edges(saved);
+        }
+        let is_linked = |&node: &u32| store.states[node] == State::Linked;
+        self.orphans =
+            saved.filter(is_linked).filter(|&node| store.edges.incoming(node) == 0).collect();
+        self.sweep = (!unclaimed.is_empty()).then(|| Sweep::of_unclaimed(unclaimed));
+        self.choose_entries();
+    }
+
+    /// With most nodes gone, linking the others again is as cheap as a repair, and better.
+    fn forget_edges(&mut self, saved: std::ops::Range<u32>) {
+        let store = &mut self.library.data_provider;
+        store.edges = super::edges::Edges::new(store.edges.max_degree);
+        store.edges.grow_to(store.nodes.slots());
+        for node in saved {
+            if store.states[node] == State::Linked {
+                store.states[node] = State::Unlinked;
+                self.unlinked.insert(node);
+            } else {
+                store.release(node);
+            }
+        }
+        self.passable.clear();
+        self.removed.clear();
+        self.changes += 1;
+    }
+
+    pub(crate) fn checksum(&self, bytes: &[u8]) -> [u8; 8] {
+        let coder = self.nodes().coder;
+        let shape =
+            [VERSION, coder.dimensions, coder.metric as usize, self.store().edges.max_degree];
+        let seed = xxh3_64(shape.map(|number| (number as u64).to_le_bytes()).as_flattened());
+        xxh3_64_with_seed(bytes, seed).to_le_bytes()
+    }
+}

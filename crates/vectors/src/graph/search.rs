@@ -1,0 +1,103 @@
+//! Chooses between the graph and a scan, and widens a graph search until its result is credible.
+
+use diskann::graph::glue::CopyIds;
+use diskann::graph::search::Knn;
+use diskann::neighbor::Neighbor;
+use diskann::provider::DefaultContext;
+
+use super::Graph;
+use super::library::{Strategy, run};
+use crate::VectorError;
+use crate::shortlist::{Goal, Shortlist};
+
+/// By default, the list has this many nodes more than twice the wanted ones.
+const DEFAULT_MARGIN: f64 = 44.0;
+/// The degree for which that margin was measured. Fewer edges need a longer list.
+const USUAL_DEGREE: f64 = 36.0;
+/// The library keeps its list in a sorted array, which is slow beyond this length.
+const MAX_LIST: usize = 8192;
+/// The graph is not used while more than one of this many nodes is a hole.
+const HOLE_RATIO: u64 = 20;
+
+impl Graph {
+    pub fn search(&self, shortlist: &mut Shortlist<'_>) -> Result<(), VectorError> {
+        let Some(found) = self.explore(shortlist)? else { return shortlist.scan() };
+        let found = found.iter().map(|found| *found.id());
+        shortlist.consider(found.filter(|&node| !self.orphans.contains(node)))?;
+        shortlist.consider(self.orphans.iter().chain(&self.unlinked))
+    }
+
+    /// The nearest nodes, accepted or not. `None` if a scan is cheaper or necessary.
+    fn explore(
+        &self,
+        shortlist: &Shortlist<'_>,
+    ) -> Result<Option<Vec<Neighbor<u32>>>, VectorError> {
+        let (probe, passable) = (shortlist.probe, self.passable.len());
+        let holes = self.sweep.as_ref().map_or(0, |sweep| sweep.holes);
+        let linked = passable - self.removed.len();
+        if linked == 0 || holes * HOLE_RATIO > passable || self.claims.is_some() {
+            return Ok(None);
+        }
+        let documents = self.nodes().documents() as f64;
+        let selectivity =
+            probe.among.map_or(1.0, |among| (among.len() as f64 / documents).min(1.0));
+        let accepted = linked as f64 * selectivity;
+        // The list also holds nodes that are removed, or that the filter refuses.
+        let dilution = passable as f64 / accepted.max(1.0);
+        let wanted = match shortlist.goal {
+            Goal::Nearest(k) => k,
+            Goal::Within { .. } => 1,
+        };
+        let degree = self.store().edges.max_degree;
+        let margin = DEFAULT_MARGIN * (USUAL_DEGREE / degree as f64).max(1.0);
+        let mut length = match probe.effort {
+            Some(effort) => effort.max(wanted) as f64 * dilution,
+            None => margin + 2.0 * wanted as f64 * dilution,
+        } as usize;
+        // Each place in the list costs about as much as a scan of one node's neighbours.
+        let longest = MAX_LIST.min(accepted as usize / degree);
+        while length <= longest {
+            let Ok(knn) = Knn::new(length, None) else { break };
+            let mut found = Vec::with_capacity(length);
+            let (query, context) = (shortlist.query, &DefaultContext);
+            let search =
+                self.library.search_with(knn, &Strategy, CopyIds, context, query, &mut found);
+            let outcome = run(search, probe.is_cancelled).ok_or(VectorError::Cancelled)?;
+            if outcome.is_err() || found.len() < length {
+                break;
+            }
+            let is_enough = match shortlist.goal {
+                Goal::Nearest(k) => self.has_nearest(shortlist, &found, k),
+                Goal::Within { radius, epsilon } => {
+                    // The far half of the list must be outside, or the near half has gaps.
+                    let middle = self.nodes().code(*found[length / 2].id());
+                    query.coarse_bounds(middle).at_least > radius + radius.abs() * epsilon
+                }
+            };
+            if is_enough {
+                return Ok(Some(found));
+            }
+            length *= 3;
+        }
+        Ok(None)
+    }
+
+    fn has_nearest(&self, shortlist: &Shortlist<'_>, found: &[Neighbor<u32>], k: usize) -> bool {
+        let mut documents = roaring::RoaringBitmap::new();
+        let mut firsts = found.iter().enumerate().filter(|(_, found)| {
+            shortlist.accepted(*found.id()).is_some_and(|document| documents.insert(document))
+        });
+        let Some((place, kth)) = firsts.nth(k - 1) else { return false };
+        if 2 * place >= found.len() {
+            // The far half of a list has gaps. Only a client that chose the effort accepts that.
+            return shortlist.probe.effort.is_some();
+        }
+        // Equal vectors can fill the list, and so can vectors that differ less than the usual error
+        // of their codes. Then the search has stopped too early.
+        let bounds = shortlist.query.coarse_bounds(self.nodes().code(*kth.id()));
+        let dimensions = self.nodes().coder.dimensions as f32;
+        let error = (bounds.at_most - bounds.at_least) / dimensions.sqrt();
+        let (middle, last) = (found[found.len() / 2].distance(), found[found.len() - 1].distance());
+        middle < last && last - kth.distance() > error
+    }
+}

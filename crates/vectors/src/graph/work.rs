@@ -1,0 +1,197 @@
+//! Background work: linking, repair around removed nodes, and the sweep that frees them.
+
+use diskann::graph::InplaceDeleteMethod;
+use diskann::provider::DefaultContext;
+use roaring::RoaringBitmap;
+
+use super::Graph;
+use super::edges::MIN_INCOMING;
+use super::library::{Strategy, change};
+use super::store::State;
+
+/// Searches start at this many nodes, spread over all. None of them is special.
+const ENTRIES: u64 = 64;
+/// The number of edges that replace each edge of a removed node.
+const REPLACEMENTS: usize = 2;
+/// A sweep reads all edges, so it waits until one of this many nodes is detached.
+const SWEEP_RATIO: u64 = 64;
+/// A node that a sweep leaves with fewer edges is linked again.
+const MIN_OUTGOING: usize = 4;
+
+/// A pass over all nodes that drops the edges to some nodes, and then frees those.
+pub(super) struct Sweep {
+    doomed: RoaringBitmap,
+    next: u32,
+    /// How many of the doomed nodes are unclaimed. Searches cannot pass through those.
+    pub holes: u64,
+}
+
+impl Sweep {
+    pub fn of_unclaimed(doomed: RoaringBitmap) -> Sweep {
+        Sweep { holes: doomed.len(), doomed, next: 0 }
+    }
+}
+
+impl Graph {
+    pub fn has_work(&self) -> bool {
+        let has_nodes = !self.unlinked.is_empty() || !self.removed.is_empty();
+        self.claims.is_none()
+            && (has_nodes || self.sweep.is_some() || self.is_sweep_due() || self.is_abandoned())
+    }
+
+    pub fn work(&mut self) {
+        if !self.has_work() {
+            return;
+        }
+        if self.is_abandoned() {
+            let empty = Graph::new(self.nodes().coder, self.options);
+            *self = Graph { claims: None, changes: self.changes + 1, ..empty };
+            return;
+        }
+        // Each returns whether it found something to do.
+        let steps = [Graph::link_next, Graph::detach_next, Graph::sweep_next];
+        self.turn = (self.turn + 1) % steps.len();
+        let mut budget = self.nodes().coder.comparisons_per_millisecond();
+        for step in steps.into_iter().cycle().skip(self.turn).take(steps.len()) {
+            while budget > 0 && step(self) {
+                for node in self.store().edges.take_weak() {
+                    self.strengthen(node);
+                }
+                budget = budget.saturating_sub(4 + self.store_mut().take_spent());
+            }
+        }
+        self.choose_entries();
+    }
+
+    pub(super) fn choose_entries(&mut self) {
+        let count = self.passable.len();
+        let wanted = ENTRIES.min(count);
+        let entries = (0..wanted).filter_map(|i| self.passable.select((i * count / wanted) as u32));
+        self.library.data_provider.entries = entries.collect();
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.nodes().vectors() == 0 && self.nodes().slots() > 0
+    }
+
+    fn is_sweep_due(&self) -> bool {
+        self.detached.len() * SWEEP_RATIO > self.passable.len()
+    }
+
+    /// True if the graph has only removed nodes. They need no repair, and get no new neighbours.
+    fn is_obsolete(&self) -> bool {
+        !self.removed.is_empty() && self.removed.len() == self.passable.len()
+    }
+
+    fn link_next(&mut self) -> bool {
+        let Some(node) = self.unlinked.min().filter(|_| !self.is_obsolete()) else { return false };
+        self.unlinked.remove(node);
+        self.link(node);
+        self.passable.insert(node);
+        true
+    }
+
+    fn link(&mut self, node: u32) {
+        if (self.store().entries.len() as u64) < ENTRIES {
+            self.choose_entries();
+        }
+        self.store_mut().states[node] = State::Linked;
+        change(self.library.insert(&Strategy, &DefaultContext, &node, node));
+        self.strengthen(node);
+        self.changes += 1;
+    }
+
+    fn detach_next(&mut self) -> bool {
+        let Some(node) = self.removed.min() else { return false };
+        let store = &mut self.library.data_provider;
+        store.states[node] = State::Detached;
+        store.entries.retain(|&entry| entry != node);
+        if self.is_obsolete() {
+            self.store().edges.replace(node, &[]);
+            self.store().spend(16);
+        } else {
+            let method = InplaceDeleteMethod::TwoHopAndOneHop;
+            change(self.library.inplace_delete(
+                Strategy,
+                &DefaultContext,
+                &node,
+                REPLACEMENTS,
+                method,
+            ));
+        }
+        self.removed.remove(node);
+        self.passable.remove(node);
+        self.detached.insert(node);
+        self.changes += 1;
+        true
+    }
+
+    fn sweep_next(&mut self) -> bool {
+        if self.sweep.is_none() && self.is_sweep_due() {
+            let doomed = std::mem::take(&mut self.detached);
+            self.sweep = Some(Sweep { doomed, next: 0, holes: 0 });
+        }
+        let Some(sweep) = &mut self.sweep else { return false };
+        let store = &mut self.library.data_provider;
+        if sweep.next < store.nodes.slots() {
+            let node = sweep.next;
+            sweep.next += 1;
+            self.drop_dead_edges(node);
+        } else if let Some(node) = sweep.doomed.max() {
+            // Unclaimed nodes lead to each other, so some have to wait for the next sweep.
+            sweep.doomed.remove(node);
+            store.edges.replace(node, &[]);
+            if store.edges.incoming(node) == 0 {
+                store.release(node);
+            } else {
+                store.states[node] = State::Detached;
+                self.detached.insert(node);
+            }
+            store.spend(16);
+        } else {
+            self.sweep = None;
+        }
+        true
+    }
+
+    fn drop_dead_edges(&mut self, node: u32) {
+        let store = self.store();
+        let targets = || store.edges.of(node);
+        if !store.is_passable(node) || targets().all(|target| store.is_passable(target)) {
+            return;
+        }
+        if targets().any(|target| store.states[target] == State::Unclaimed) {
+            change(self.library.consolidate_vector(&Strategy, &DefaultContext, node));
+        } else {
+            let alive: Vec<u32> = targets().filter(|&target| store.is_passable(target)).collect();
+            store.edges.replace(node, &alive);
+            store.spend(16);
+        }
+        self.changes += 1;
+        let store = self.store();
+        if store.states[node] == State::Linked && store.edges.of(node).len() < MIN_OUTGOING {
+            self.link(node);
+        }
+    }
+
+    /// Pruning can take all incoming edges of a node. Its neighbours that have room get new ones.
+    fn strengthen(&mut self, node: u32) {
+        let store = &self.library.data_provider;
+        if store.states[node] != State::Linked {
+            return;
+        }
+        let edges = &store.edges;
+        for source in edges.of(node).take_while(|_| edges.incoming(node) < MIN_INCOMING) {
+            store.spend(2);
+            let has_room = edges.of(source).len() < edges.max_degree;
+            if has_room && store.is_passable(source) && edges.of(source).all(|to| to != node) {
+                edges.append(source, &[node]);
+            }
+        }
+        if edges.incoming(node) == 0 {
+            self.orphans.insert(node);
+        } else {
+            self.orphans.remove(node);
+        }
+    }
+}

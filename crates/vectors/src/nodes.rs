@@ -1,0 +1,151 @@
+//! The numbered slots that hold the codes, and the documents that own them.
+
+use roaring::RoaringBitmap;
+
+use crate::code::{Code, Coder};
+use crate::rows::Rows;
+
+const CACHE_LINE: usize = 64;
+
+/// An optional number in four bytes.
+#[derive(Clone, Copy, Default)]
+struct Link(u32);
+
+impl Link {
+    fn to(number: u32) -> Link {
+        Link(number + 1)
+    }
+
+    fn get(self) -> Option<u32> {
+        self.0.checked_sub(1)
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Owner {
+    document: Link,
+    /// The next node of the same document.
+    next: Link,
+}
+
+pub(crate) struct Nodes {
+    pub coder: Coder,
+    codes: Rows<i8>,
+    owners: Rows<Owner>,
+    pub fingerprints: Rows<u64>,
+    /// The first node of each document.
+    firsts: Rows<Link>,
+    free: RoaringBitmap,
+    vectors: usize,
+    documents: usize,
+}
+
+impl Nodes {
+    pub fn new(coder: Coder) -> Nodes {
+        Nodes {
+            coder,
+            codes: Rows::new(coder.row_width()),
+            owners: Rows::new(1),
+            fingerprints: Rows::new(1),
+            firsts: Rows::new(1),
+            free: RoaringBitmap::new(),
+            vectors: 0,
+            documents: 0,
+        }
+    }
+
+    /// The number of nodes, including those without a document.
+    pub fn slots(&self) -> u32 {
+        self.owners.len()
+    }
+
+    pub fn vectors(&self) -> usize {
+        self.vectors
+    }
+
+    pub fn documents(&self) -> usize {
+        self.documents
+    }
+
+    pub fn memory(&self) -> usize {
+        let tables = self.owners.memory() + self.fingerprints.memory() + self.firsts.memory();
+        self.codes.memory() + tables + self.slots() as usize / 8
+    }
+
+    pub fn allocate(&mut self) -> u32 {
+        if let Some(node) = self.free.min() {
+            self.free.remove(node);
+            return node;
+        }
+        let node = self.slots();
+        self.codes.grow_to(node + 1);
+        self.owners.grow_to(node + 1);
+        self.fingerprints.grow_to(node + 1);
+        node
+    }
+
+    pub fn release(&mut self, node: u32) {
+        self.free.insert(node);
+    }
+
+    /// Makes `node` hold a vector of `document`.
+    pub fn assign(&mut self, node: u32, document: u32, vector: &[f32]) {
+        self.coder.encode(vector, self.codes.row_mut(node));
+        self.firsts.grow_to(document + 1);
+        let next = std::mem::replace(&mut self.firsts[document], Link::to(node));
+        self.owners[node] = Owner { document: Link::to(document), next };
+        self.vectors += 1;
+        self.documents += usize::from(next.get().is_none());
+    }
+
+    /// Takes all nodes from a document. They keep their codes.
+    pub fn disown(&mut self, document: u32) -> Vec<u32> {
+        let nodes: Vec<u32> = self.of_document(document).collect();
+        for &node in &nodes {
+            self.owners[node] = Owner::default();
+        }
+        if !nodes.is_empty() {
+            self.firsts[document] = Link::default();
+            self.vectors -= nodes.len();
+            self.documents -= 1;
+        }
+        nodes
+    }
+
+    pub fn of_document(&self, document: u32) -> impl Iterator<Item = u32> {
+        let first = if document < self.firsts.len() { self.firsts[document].get() } else { None };
+        std::iter::successors(first, |&node| self.owners[node].next.get())
+    }
+
+    #[inline]
+    pub fn document(&self, node: u32) -> Option<u32> {
+        self.owners[node].document.get()
+    }
+
+    /// True for exactly one node of each document.
+    pub fn is_last_of_document(&self, node: u32) -> bool {
+        self.owners[node].next.get().is_none()
+    }
+
+    #[inline]
+    pub fn code(&self, node: u32) -> Code<'_> {
+        Code::read(self.codes.row(node))
+    }
+
+    /// Reads a byte of each cache line of the codes, so that their cache misses overlap.
+    /// A prefetch instruction would need `unsafe`.
+    #[inline]
+    pub fn preload(&self, nodes: &[u32]) {
+        let mut sum = 0;
+        for &node in nodes {
+            let row = self.codes.row(node);
+            let mut at = 0;
+            while at < row.len() {
+                sum ^= row[at];
+                at += CACHE_LINE;
+            }
+            sum ^= row[row.len() - 1];
+        }
+        std::hint::black_box(sum);
+    }
+}

@@ -1,0 +1,78 @@
+//! A table that grows in chunks, so that growth never copies or doubles a large allocation.
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Rows of equal width. A new row has default values.
+pub(crate) struct Rows<T> {
+    chunks: Vec<Vec<T>>,
+    width: usize,
+    /// A full chunk has `1 << shift` rows.
+    shift: u32,
+    len: u32,
+}
+
+impl<T: Default> Rows<T> {
+    pub fn new(width: usize) -> Self {
+        let shift = (CHUNK_BYTES / (width * size_of::<T>())).max(1).ilog2();
+        Rows { chunks: Vec::new(), width, shift, len: 0 }
+    }
+
+    pub fn len(&self) -> u32 {
+        self.len
+    }
+
+    pub fn grow_to(&mut self, len: u32) {
+        while self.len < len {
+            let (chunk, start) = self.locate(self.len);
+            if chunk == self.chunks.len() {
+                self.chunks.push(Vec::new());
+            }
+            let items = &mut self.chunks[chunk];
+            if start == items.len() {
+                // The first chunk doubles, so that a small index stays small.
+                let size =
+                    if chunk == 0 { self.width.max(2 * start) } else { self.width << self.shift };
+                items.reserve_exact(size - start);
+                items.resize_with(size, T::default);
+            }
+            self.len += 1;
+        }
+    }
+
+    #[inline]
+    pub fn row(&self, row: u32) -> &[T] {
+        let (chunk, start) = self.locate(row);
+        &self.chunks[chunk][start..start + self.width]
+    }
+
+    pub fn row_mut(&mut self, row: u32) -> &mut [T] {
+        let (chunk, start) = self.locate(row);
+        &mut self.chunks[chunk][start..start + self.width]
+    }
+
+    pub fn memory(&self) -> usize {
+        self.chunks.len() * self.chunks.first().map_or(0, Vec::len) * size_of::<T>()
+    }
+
+    #[inline]
+    fn locate(&self, row: u32) -> (usize, usize) {
+        ((row >> self.shift) as usize, (row & ((1 << self.shift) - 1)) as usize * self.width)
+    }
+}
+
+/// The first item of a row, for tables with one column.
+impl<T: Default> std::ops::Index<u32> for Rows<T> {
+    type Output = T;
+
+    #[inline]
+    fn index(&self, row: u32) -> &T {
+        let (chunk, start) = self.locate(row);
+        &self.chunks[chunk][start]
+    }
+}
+
+impl<T: Default> std::ops::IndexMut<u32> for Rows<T> {
+    fn index_mut(&mut self, row: u32) -> &mut T {
+        &mut self.row_mut(row)[0]
+    }
+}

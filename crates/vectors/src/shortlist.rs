@@ -1,0 +1,171 @@
+//! Collects the documents that the bounds cannot exclude from a result.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+
+use crate::code::Query;
+use crate::nodes::Nodes;
+use crate::{Candidate, Probe, VectorError};
+
+/// The number of codes that are preloaded together.
+const BATCH: usize = 16;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Goal {
+    /// The count is at least 1.
+    Nearest(usize),
+    Within {
+        radius: f32,
+        epsilon: f32,
+    },
+}
+
+struct UpperBound(f32);
+
+impl Ord for UpperBound {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.total_cmp(&other.0)
+    }
+}
+
+impl PartialOrd for UpperBound {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for UpperBound {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for UpperBound {}
+
+pub(crate) struct Shortlist<'a> {
+    nodes: &'a Nodes,
+    pub probe: &'a Probe<'a>,
+    pub query: &'a Query,
+    pub goal: Goal,
+    /// A vector that is farther than this is not in the result.
+    limit: f32,
+    /// The smallest upper bounds, each of another document.
+    best: BinaryHeap<UpperBound>,
+    /// Documents, with the lower bound of one of their vectors.
+    kept: Vec<(u32, f32)>,
+    until_poll: usize,
+}
+
+impl<'a> Shortlist<'a> {
+    pub fn new(nodes: &'a Nodes, probe: &'a Probe<'a>, query: &'a Query, goal: Goal) -> Self {
+        let limit = match goal {
+            Goal::Nearest(_) => f32::INFINITY,
+            Goal::Within { radius, .. } => radius,
+        };
+        let (best, kept) = (BinaryHeap::new(), Vec::new());
+        Shortlist { nodes, probe, query, goal, limit, best, kept, until_poll: 0 }
+    }
+
+    /// The document of a node, if it has one and the filter accepts it.
+    #[inline]
+    pub fn accepted(&self, node: u32) -> Option<u32> {
+        let document = self.nodes.document(node)?;
+        self.probe.among.is_none_or(|among| among.contains(document)).then_some(document)
+    }
+
+    /// Considers all vectors that the filter accepts.
+    pub fn scan(&mut self) -> Result<(), VectorError> {
+        let nodes = self.nodes;
+        match self.probe.among {
+            Some(among) if among.len() < u64::from(nodes.slots() / 2) => {
+                self.consider(among.iter().flat_map(|document| nodes.of_document(document)))
+            }
+            _ => self.consider(0..nodes.slots()),
+        }
+    }
+
+    /// Considers the accepted ones of these nodes. No node may come twice in a search.
+    pub fn consider(&mut self, mut nodes: impl Iterator<Item = u32>) -> Result<(), VectorError> {
+        loop {
+            let (mut batch, mut documents) = ([0; BATCH], [0; BATCH]);
+            let (mut seen, mut count) = (0, 0);
+            for node in nodes.by_ref().take(BATCH) {
+                seen += 1;
+                if let Some(document) = self.accepted(node) {
+                    (batch[count], documents[count]) = (node, document);
+                    count += 1;
+                }
+            }
+            self.spend(seen)?;
+            self.nodes.preload(&batch[..count]);
+            for (&node, document) in batch[..count].iter().zip(documents) {
+                self.compare(node, document);
+            }
+            if seen < BATCH {
+                return Ok(());
+            }
+        }
+    }
+
+    #[inline]
+    fn compare(&mut self, node: u32, document: u32) {
+        let bounds = self.query.coarse_bounds(self.nodes.code(node));
+        if bounds.at_least > self.limit {
+            return;
+        }
+        self.kept.push((document, bounds.at_least));
+        if let Goal::Nearest(k) = self.goal
+            && bounds.at_most < self.limit
+            && self.nodes.is_last_of_document(node)
+        {
+            self.best.push(UpperBound(bounds.at_most));
+            if self.best.len() > k {
+                self.best.pop();
+            }
+            if self.best.len() == k {
+                self.limit = self.best.peek().map_or(self.limit, |bound| bound.0);
+            }
+        }
+    }
+
+    /// Narrows the bounds of the remaining documents, and sorts them.
+    pub fn finish(mut self) -> Result<Vec<Candidate>, VectorError> {
+        let (nodes, mut kept) = (self.nodes, std::mem::take(&mut self.kept));
+        kept.retain(|&(_, at_least)| at_least <= self.limit);
+        kept.sort_unstable_by_key(|&(document, _)| document);
+        kept.dedup_by_key(|&mut (document, _)| document);
+        let mut candidates = Vec::with_capacity(kept.len());
+        for (document, _) in kept {
+            let (mut at_least, mut at_most) = (f32::INFINITY, f32::INFINITY);
+            for node in nodes.of_document(document) {
+                self.spend(2)?;
+                let bounds = self.query.fine_bounds(nodes.code(node));
+                at_least = at_least.min(bounds.at_least);
+                at_most = at_most.min(bounds.at_most);
+            }
+            candidates.push(Candidate { document, at_least, at_most });
+        }
+        if let Goal::Nearest(k) = self.goal
+            && candidates.len() > k
+        {
+            candidates.select_nth_unstable_by(k - 1, |a, b| a.at_most.total_cmp(&b.at_most));
+            self.limit = self.limit.min(candidates[k - 1].at_most);
+        }
+        candidates.retain(|candidate| candidate.at_least <= self.limit);
+        candidates.sort_unstable_by(|a, b| {
+            a.at_least.total_cmp(&b.at_least).then(a.document.cmp(&b.document))
+        });
+        Ok(candidates)
+    }
+
+    fn spend(&mut self, comparisons: usize) -> Result<(), VectorError> {
+        self.until_poll = self.until_poll.saturating_sub(comparisons);
+        if self.until_poll == 0 {
+            self.until_poll = self.nodes.coder.comparisons_per_millisecond();
+            if (self.probe.is_cancelled)() {
+                return Err(VectorError::Cancelled);
+            }
+        }
+        Ok(())
+    }
+}
