@@ -82,7 +82,7 @@ def instructions(program, commands):
                 for path in Path(directory).glob("out.*"):
                     text = path.read_text(errors="replace")
                     # Compaction may have more instructions than the worker.
-                    lines = text.splitlines() if "Worker::round" in text else []
+                    lines = text.splitlines() if "worker::Worker::" in text else []
                     counts += [int(line.split()[1]) for line in lines if line.startswith("totals:")]
                     path.unlink()
                 yield max(counts) / REQUESTS
