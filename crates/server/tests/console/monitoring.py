@@ -35,8 +35,8 @@ def overview_without_login(tab, server):
 def login_by_keyboard(tab, _):
     expect(tab.page.get_by_role("heading", level=1)).to_have_text("Overview")
     keyboard = tab.page.keyboard
-    # The button that skips, nine pages, the login.
-    for key in ["Tab"] * 11 + ["Enter"]:
+    # The button that skips, ten pages, the login.
+    for key in ["Tab"] * 12 + ["Enter"]:
         keyboard.press(key)
     expect(tab.page.get_by_role("heading", name="Log in")).to_be_focused()
     for key in ("Tab", "Tab", "x", "Enter"):
