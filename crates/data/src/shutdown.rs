@@ -8,14 +8,14 @@ use parking_lot::{Condvar, Mutex};
 #[derive(Debug, Default)]
 pub struct Shutdown {
     is_requested: Mutex<bool>,
-    requested: Condvar,
+    changed: Condvar,
     is_closing: AtomicBool,
 }
 
 impl Shutdown {
     pub fn request(&self) {
         *self.is_requested.lock() = true;
-        self.requested.notify_all();
+        self.changed.notify_all();
     }
 
     /// Whether the server was asked to stop. Until [`is_closing`](Shutdown::is_closing), a node still
@@ -26,18 +26,25 @@ impl Shutdown {
 
     /// Blocks until the server is asked to stop.
     pub fn wait(&self) {
-        self.requested.wait_while(&mut self.is_requested.lock(), |is_requested| !*is_requested);
+        self.changed.wait_while(&mut self.is_requested.lock(), |is_requested| !*is_requested);
     }
 
     /// Blocks until the server is asked to stop, but at most for `span`. Returns whether it was asked.
     pub fn is_requested_within(&self, span: Duration) -> bool {
         let mut is_requested = self.is_requested.lock();
-        self.requested.wait_while_for(&mut is_requested, |is_requested| !*is_requested, span);
+        self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, span);
         *is_requested
     }
 
     pub fn begin_closing(&self) {
+        let _waiters = self.is_requested.lock();
         self.is_closing.store(true, Ordering::Release);
+        self.changed.notify_all();
+    }
+
+    /// Blocks until connections are being closed, but at most for `span`.
+    pub fn await_closing(&self, span: Duration) {
+        self.changed.wait_while_for(&mut self.is_requested.lock(), |_| !self.is_closing(), span);
     }
 
     /// Whether connections are being closed, so that long reads and scripts must end.

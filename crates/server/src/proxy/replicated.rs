@@ -36,6 +36,8 @@ use self::to_leader::ToLeader;
 pub(crate) const SHARD: ShardId = ShardId(1);
 /// Time without a lease after which a leader counts as deposed, though it knows no successor.
 const ISOLATED_AFTER: Timeout = Timeout::from_secs(1);
+/// Maximum time for which a stopping node waits for followers to close their links.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a node of a replicated server.
 pub(crate) struct Replicated {
@@ -71,9 +73,13 @@ impl Replicated {
         }
     }
 
-    /// Whether a follower still has a link to this node.
-    pub fn has_followers(&self) -> bool {
-        Arc::strong_count(&self.links) > 1
+    /// Blocks until no follower has a link to this node. A follower closes its link when it knows
+    /// the next leader, and has the last replies.
+    pub fn await_end_of_links(&self) {
+        let until = clock::monotonic() + LINKS_TIMEOUT;
+        while Arc::strong_count(&self.links) > 1 && clock::monotonic() < until {
+            std::thread::sleep(LINKS_TIMEOUT / 200);
+        }
     }
 
     /// Number of nodes that vote on writes, besides the leader.

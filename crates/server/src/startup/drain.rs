@@ -19,8 +19,6 @@ use crate::proxy::replicated::Replicated;
 /// that.
 const SILENCE: Duration = Duration::from_millis(50);
 const DEPARTURE: Duration = Duration::from_millis(500);
-/// Maximum time to wait for followers to close their links.
-const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers clients until they use the new leaders of this node's shards. A client that is
 /// disconnected during a request cannot know whether the request was executed.
@@ -60,12 +58,9 @@ pub(crate) fn recall_forwarded(data: &Data) {
 
 /// Called after the workers have ended: their last replies to other nodes may still be queued.
 pub(crate) fn await_last_replies(cluster: Option<&Clustered>, replicated: Option<&Replicated>) {
-    let until = clock::monotonic() + LINKS_TIMEOUT;
-    while has_handed_over(cluster) && clock::monotonic() < until {
+    if has_handed_over(cluster) {
         std::thread::sleep(SILENCE);
-        if replicated.is_none_or(|it| !it.has_followers()) {
-            return;
-        }
+        replicated.into_iter().for_each(Replicated::await_end_of_links);
     }
 }
 

@@ -197,6 +197,21 @@ fn a_deposed_leader_closes_the_connections_of_its_clients() {
 }
 
 #[test]
+fn after_shutdown_has_returned_another_node_leads() {
+    let cluster = start();
+    let [leader, follower, _] = roles(&cluster);
+    let mut stopping = connect(&cluster, leader);
+    // With a link to the old leader, a follower would pass the next client on at once.
+    expect(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
+    let mut next = connect(&cluster, follower);
+    stopping.send(&["SHUTDOWN"]).unwrap();
+    assert_closed(&mut stopping);
+    let (_, port) = cluster.address(leader).rsplit_once(':').unwrap();
+    assert!(!ask(&mut next, "ROLE").contains(&format!(" {port} connect")));
+    expect(&mut connect(&cluster, follower), &[("INCR a", "2")]);
+}
+
+#[test]
 fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
     let mut cluster = start();
     let load = Load::start(&cluster);

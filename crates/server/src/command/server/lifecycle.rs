@@ -6,15 +6,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::NotWhole;
 use aryavarth_connections::stats::Outcome;
+use aryavarth_data::Shutdown;
 use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
+use crate::proxy::replicated::Replicated;
 use crate::rdb_files::state::{Busy, FinalSave};
 use crate::rdb_files::{self, AtShutdown, names};
 use crate::run::ServerContext;
@@ -202,6 +205,9 @@ fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
 /// decide on the RDB file in place of the option `save`.
+///
+/// The connection is closed after the transfer of the node's leaderships, so the client's next command
+/// reaches the new leader.
 fn shutdown(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -233,6 +239,7 @@ fn shutdown(
                 let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
                 server.checkpoints.set_final_save(last);
                 server.shutdown();
+                await_handover(&server.data.shutdown, server.replicated.as_ref());
                 return Ok(());
             }
             saved
@@ -242,7 +249,22 @@ fn shutdown(
         cx.server().checkpoints.set_final_save(FinalSave::Never);
     }
     cx.server().shutdown();
-    Ok(())
+    if cx.server().cluster.is_none() {
+        return Ok(());
+    }
+    cx.offload(reply, |server, _| {
+        await_handover(&server.data.shutdown, server.replicated.as_ref());
+        Ok(())
+    })
+}
+
+/// Maximum time for which `SHUTDOWN` waits for the transfer of leaderships.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Blocks until a stopping node leads no shard, and no follower passes clients on to it.
+fn await_handover(shutdown: &Shutdown, replicated: Option<&Replicated>) {
+    shutdown.await_closing(HANDOVER_TIMEOUT);
+    replicated.into_iter().for_each(Replicated::await_end_of_links);
 }
 
 #[cfg(test)]
