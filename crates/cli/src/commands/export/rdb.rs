@@ -47,6 +47,14 @@ pub fn write(
     Ok(written)
 }
 
+/// What a key has that Redis 7.0 lacks.
+struct Features {
+    /// Of fields of a hash.
+    has_deadlines: bool,
+    /// Of a stream.
+    has_producers: bool,
+}
+
 /// Reads all keys, as the header of the file depends on the answer.
 fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
     let (lost, mut format) = (&mut Losses::default(), Format::Redis7);
@@ -54,7 +62,7 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
         return Ok(format);
     }
     // Returns whether further keys could change the format.
-    let mut note = |(has_deadlines, has_producers): (bool, bool)| {
+    let mut note = |Features { has_deadlines, has_producers }| {
         format = match newest {
             Format::Redis8_6 if has_producers => newest,
             Format::Redis8_6 if has_deadlines => Format::Redis7_4,
@@ -69,7 +77,8 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
             // The export itself reports what cannot be read.
             for entry in keyspace.export()?.flatten() {
                 let has_deadlines = reader.field_deadlines(&entry).is_ok_and(|count| count > 0);
-                if !note((has_deadlines, reader.has_producers(&entry).unwrap_or(false))) {
+                let has_producers = reader.has_producers(&entry).unwrap_or(false);
+                if !note(Features { has_deadlines, has_producers }) {
                     return Ok(newest);
                 }
             }
@@ -80,7 +89,8 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
         let deadlines = types::field_deadlines(record.tag, &record.value, UnixMillis(0));
         let has_producers = record.tag == ValueType::Stream.tag()
             && types::unpack(record.tag, &record.value).is_some_and(|it| it.has_producers());
-        Ok(if note((!deadlines.is_empty(), has_producers)) { Flow::Continue } else { Flow::Stop })
+        let features = Features { has_deadlines: !deadlines.is_empty(), has_producers };
+        Ok(if note(features) { Flow::Continue } else { Flow::Stop })
     })?;
     Ok(format)
 }
