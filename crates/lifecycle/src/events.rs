@@ -23,12 +23,23 @@ pub struct Event {
     /// Conditions on the settings, such as `topology!=single`.
     pub needs: &'static [&'static str],
     pub action: Action,
-    /// Whether the [filters](crate::filters) that only our site has must survive it.
-    pub keeps_filters: bool,
+    pub own_keys: OwnKeys,
+}
+
+/// What an event does to the [filters](crate::filters) and [documents](crate::indexes) that only our site has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OwnKeys {
+    Kept,
+    /// The limit of memory leaves no room for the filters.
+    OnlyDocuments,
+    /// The filters are removed, and the eviction policy may remove documents.
+    Evictable,
+    /// A Redis replaces or loads our data.
+    Lost,
 }
 
 const fn event(name: &'static str, needs: &'static [&'static str], action: Action) -> Event {
-    Event { name, needs, action, keeps_filters: true }
+    Event { name, needs, action, own_keys: OwnKeys::Kept }
 }
 
 const SINGLE: &[&str] = &["topology=single"];
@@ -50,27 +61,27 @@ pub static EVENTS: &[Event] = &[
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
     event("read-changes", &["changes-keep=yes", "topology!=sharded"], operation::read_changes),
-    event("start-on-rdb", &[], volumes::start_on_rdb).without_filters(),
-    event("start-on-aof", &[], volumes::start_on_aof).without_filters(),
-    event("lend-volume", SINGLE, volumes::lend_volume).without_filters(),
-    event("save", SINGLE, volumes::save).without_filters(),
-    event("follow", &[], following::follow).without_filters(),
-    event("follow-replica", &[], following::follow_replica).without_filters(),
+    event("start-on-rdb", &[], volumes::start_on_rdb).with(OwnKeys::Lost),
+    event("start-on-aof", &[], volumes::start_on_aof).with(OwnKeys::Lost),
+    event("lend-volume", SINGLE, volumes::lend_volume).with(OwnKeys::Lost),
+    event("save", SINGLE, volumes::save).with(OwnKeys::Lost),
+    event("follow", &[], following::follow).with(OwnKeys::Lost),
+    event("follow-replica", &[], following::follow_replica).with(OwnKeys::Lost),
     event("follow-dying-source", &[], following::follow_dying_source),
     event("follow-itself", &[], following::follow_itself),
-    event("restart-while-following", &[], following::restart_while_following).without_filters(),
-    event("kill-while-loading", &[], interruption::kill_while_loading).without_filters(),
-    event("be-followed", UNSHARDED, following::be_followed).without_filters(),
-    event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain).without_filters(),
+    event("restart-while-following", &[], following::restart_while_following).with(OwnKeys::Lost),
+    event("kill-while-loading", &[], interruption::kill_while_loading).with(OwnKeys::Lost),
+    event("be-followed", UNSHARDED, following::be_followed).with(OwnKeys::Lost),
+    event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain).with(OwnKeys::Lost),
     event("be-resumed", &["changes-keep=yes", "topology!=sharded"], following::be_resumed)
-        .without_filters(),
-    event("migrate", &[], migration::from_redis).without_filters(),
+        .with(OwnKeys::Lost),
+    event("migrate", &[], migration::from_redis).with(OwnKeys::Lost),
     event("migrate-from-us", UNSHARDED, migration::from_us),
-    event("migrate-from-sentinel", &[], migration::from_sentinel).without_filters(),
-    event("migrate-from-cluster", &[], migration::from_cluster).without_filters(),
-    event("import-from-redis", &[], migration::import).without_filters(),
+    event("migrate-from-sentinel", &[], migration::from_sentinel).with(OwnKeys::Lost),
+    event("migrate-from-cluster", &[], migration::from_cluster).with(OwnKeys::Lost),
+    event("import-from-redis", &[], migration::import).with(OwnKeys::Lost),
     event("export-jsonl", &[], backups::export_jsonl),
-    event("export-rdb", &[], backups::export_rdb).without_filters(),
+    event("export-rdb", &[], backups::export_rdb).with(OwnKeys::Lost),
     event("backup-directory", SINGLE, backups::of_directory),
     event("bgsave-to", SINGLE, backups::bgsave_to),
     event("backup-hard-links", SINGLE, backups::by_hard_links),
@@ -81,14 +92,13 @@ pub static EVENTS: &[Event] = &[
     event("lose-disk", &["backup-to=yes"], backups::lose_disk),
     event("compress", &["memory-budget=tiny"], memory::compress),
     event("churn", &["maxmemory!=none"], memory::churn),
-    event("fit-limit", &["maxmemory!=none"], memory::fit_limit).without_filters(),
-    event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).without_filters(),
+    event("fit-limit", &["maxmemory!=none"], memory::fit_limit).with(OwnKeys::OnlyDocuments),
+    event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).with(OwnKeys::Evictable),
 ];
 
 impl Event {
-    /// For an event in which a Redis replaces or loads our data, or in which keys are evicted.
-    const fn without_filters(self) -> Event {
-        Event { keeps_filters: false, ..self }
+    const fn with(self, own_keys: OwnKeys) -> Event {
+        Event { own_keys, ..self }
     }
 
     pub fn is_possible_with(&self, configuration: &Configuration) -> bool {

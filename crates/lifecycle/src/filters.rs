@@ -8,6 +8,7 @@
 //! that involves one, and begin again afterwards.
 
 use crate::client::{Client, Words, text, words};
+use crate::events::OwnKeys;
 use crate::failure::{Result, fault, retry};
 use crate::script::Step;
 use crate::site::Endpoint;
@@ -32,7 +33,7 @@ pub struct Filters {
 impl Filters {
     /// Adds items, or removes the filters if they cannot survive the step.
     pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
-        if !step.keeps_own_keys() {
+        if step.own_keys() != OwnKeys::Kept {
             if std::mem::take(self).items > 0 {
                 site.connect()?.require(&each("UNLINK ?"))?;
             }

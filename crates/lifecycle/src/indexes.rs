@@ -1,7 +1,8 @@
 //! Search indexes of our site. After each event, their answers must be those of brute force.
 //!
 //! The model has no search, but it gets the libraries that store the definitions. So these must survive each
-//! event, also if the data comes back from a Redis. Only after a flush they are created again.
+//! event, also if the data comes back from a Redis. Only after a flush they are created again. Before each step, one
+//! index is created, changed or dropped.
 //!
 //! Without its module the model has no JSON, so our site gets some documents of its own, as it gets
 //! [filters](crate::filters).
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use aryavarth_resp::Value;
 
 use crate::client::{Client, Words, text, words, words_with};
+use crate::events::OwnKeys;
 use crate::failure::{Result, fault, retry};
 use crate::script::Step;
 use crate::world::World;
@@ -21,6 +23,26 @@ const DEFINITIONS: [&str; 3] = [
     "FT._CREATEIFNX json ON JSON SCHEMA $.id AS id NUMERIC",
     "FT._ALIASADDIFNX documents json",
 ];
+/// The life of one index. Each command has the names that then exist, and whether the field `count` does.
+const CHANGES: [(&str, &[&str], Count); 6] = [
+    ("FT._CREATEIFNX changing SCHEMA m1 TAG", &["changing"], Count::Absent),
+    ("FT._ALTERIFNX changing SCHEMA ADD count NUMERIC", &["changing"], Count::Indexed),
+    ("FT.ALIASUPDATE other changing", &["changing", "other"], Count::Indexed),
+    ("FT._DROPINDEXIFX changing", &[], Count::Absent),
+    (
+        "FT._CREATEIFNX changing SCHEMA m1 TAG ; FT.ALIASUPDATE other changing ; FT.ALIASDEL other",
+        &["changing"],
+        Count::Absent,
+    ),
+    ("FT._DROPIFX changing KEEPDOCS", &[], Count::Absent),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Count {
+    Absent,
+    Indexed,
+}
+
 /// The fields of [`Hash`].
 const FIELDS: &str = "m1 m2 count a vector";
 const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json", "{c}own-json"];
@@ -44,6 +66,8 @@ type Documents = BTreeMap<String, f64>;
 pub struct Indexes {
     own_documents: Documents,
     steps: usize,
+    /// Number of [`CHANGES`] since the last flush.
+    changes: usize,
 }
 
 struct Hash {
@@ -60,14 +84,14 @@ struct Hash {
 impl Indexes {
     /// Changes the own documents, or removes them if they cannot survive the step.
     pub fn prepare(&mut self, world: &World<'_>, step: &Step) -> Result {
-        if self.steps == 0 {
-            define(world)?;
-        }
+        let change = CHANGES[self.changes % CHANGES.len()].0;
+        define(world, &change.split(" ; ").collect::<Vec<_>>())?;
+        self.changes += 1;
         self.steps += 1;
         let mut commands = Vec::new();
         for (at, key) in OWN_DOCUMENTS.into_iter().enumerate() {
             let id = (self.steps + at) % OWN_DOCUMENTS.len();
-            if id == 0 || !step.keeps_own_keys() {
+            if id == 0 || step.own_keys() == OwnKeys::Lost {
                 let removal = words(&format!("UNLINK {key}"));
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
@@ -79,11 +103,18 @@ impl Indexes {
     }
 
     /// Called after `World::check`, which waits for short deadlines.
-    pub fn check(&self, world: &World<'_>, step: &Step) -> Result {
+    pub fn check(&mut self, world: &World<'_>, step: &Step) -> Result {
         if step.lines.iter().any(|line| line.contains("FLUSH")) {
-            define(world)?;
+            define(world, &["FT._DROPINDEXIFX changing"])?;
+            self.changes = 0;
+        }
+        if step.own_keys() == OwnKeys::Evictable
+            && world.configuration.choice("maxmemory").starts_with("allkeys")
+        {
+            self.forget_evicted(world)?;
         }
         let (hashes, mut documents) = read(&mut Client::connect(world.model.port)?)?;
+        self.check_changing(world, &hashes)?;
         documents.extend(self.own_documents.clone());
         let (searches, wanted): (Vec<Words>, Vec<_>) =
             searches(&hashes, &documents).into_iter().unzip();
@@ -104,16 +135,52 @@ impl Indexes {
         }
         Ok(())
     }
+
+    fn forget_evicted(&mut self, world: &World<'_>) -> Result {
+        let each = OWN_DOCUMENTS.map(|key| words(&format!("EXISTS {key}")));
+        let found = world.site.endpoint().connect()?.require(&each)?;
+        for (key, _) in OWN_DOCUMENTS.iter().zip(found).filter(|(_, count)| text(count) == "0") {
+            self.own_documents.remove(*key);
+        }
+        Ok(())
+    }
+
+    /// Checks that the last of [`CHANGES`] has survived the step.
+    fn check_changing(&self, world: &World<'_>, hashes: &[Hash]) -> Result {
+        let (change, names, count) = CHANGES[(self.changes + CHANGES.len() - 1) % CHANGES.len()];
+        let counted = hashes.iter().filter(|it| it.count.is_some()).count().to_string();
+        for name in ["changing", "other"] {
+            let line = format!("FT.SEARCH {name} @count:[-inf,+inf] LIMIT 0 0 DIALECT 2 TIMEOUT 0");
+            let wanted = match count {
+                _ if !names.contains(&name) => "no such index",
+                Count::Absent => "Unknown field",
+                Count::Indexed => &counted,
+            };
+            let found = retry("the changing index", || {
+                let reply = world.site.endpoint().connect()?.attempt(&line)?;
+                Ok(row(&reply))
+            })?;
+            if found != wanted && (wanted == counted || !found.contains(wanted)) {
+                return fault(format!("{name} after {change}: wanted {wanted}, found {found}"));
+            }
+        }
+        Ok(())
+    }
 }
 
-fn define(world: &World<'_>) -> Result {
+/// Creates the lasting indexes, sends further commands, and gives the model the same definitions.
+fn define(world: &World<'_>, changes: &[&str]) -> Result {
     let dump = retry("the definitions", || {
         let mut client = world.site.endpoint().connect()?;
-        DEFINITIONS.iter().try_for_each(|line| client.call(line).map(drop))?;
+        DEFINITIONS.iter().chain(changes).try_for_each(|line| client.call(line).map(drop))?;
         client.call("FUNCTION DUMP")
     })?;
-    let restore = words_with("FUNCTION RESTORE ? REPLACE", dump.bytes().unwrap_or_default());
-    Client::connect(world.model.port)?.require(&[restore]).map(drop)
+    let mut model = Client::connect(world.model.port)?;
+    let old = model.call("FUNCTION LIST LIBRARYNAME aryavarth_index_*")?;
+    let names = old.elements().iter().filter_map(|library| library.elements().get(1)?.bytes());
+    let mut commands: Vec<Words> = names.map(|it| words_with("FUNCTION DELETE ?", it)).collect();
+    commands.push(words_with("FUNCTION RESTORE ? REPLACE", dump.bytes().unwrap_or_default()));
+    model.require(&commands).map(drop)
 }
 
 /// A key, or the last value of a list of fields.

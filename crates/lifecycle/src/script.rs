@@ -12,7 +12,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::events::{self, Event};
+use crate::events::{self, Event, OwnKeys};
 use crate::settings::Configuration;
 
 #[derive(Clone, Default)]
@@ -28,10 +28,9 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether the keys that only our site has must survive it.
-    pub fn keeps_own_keys(&self) -> bool {
+    pub fn own_keys(&self) -> OwnKeys {
         let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
-        self.event.keeps_filters && !self.lines.iter().any(may_remove_all)
+        if self.lines.iter().any(may_remove_all) { OwnKeys::Lost } else { self.event.own_keys }
     }
 }
 
