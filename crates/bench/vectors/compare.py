@@ -101,7 +101,8 @@ class Redis(Server):
 
 
 class Aryavarth(Server):
-    OPTIONS = ("--search-timeout", "0", "--search-max-memory", "1gb")
+    # The index needs 150 MB. By default it would get only half of the limit.
+    OPTIONS = ("--search-timeout", "0", "--search-max-memory", "180mb")
 
     def create(self, dimensions):
         options = f"TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC COSINE M {M} EF_CONSTRUCTION {EF_CONSTRUCTION}"
@@ -199,7 +200,9 @@ def measure(systems, vectors, queries, is_filtered, options):
             if recall >= RECALL:
                 break
         efforts.append((effort, recall))
-    runs = [[it.rate(queries, effort, is_filtered, options.seconds) for it, (effort, _) in zip(systems, efforts)] for _ in range(options.runs)]
+    # Each run begins with other queries, so that their results are in no cache.
+    orders = (np.roll(queries, -run * len(queries) // options.runs, axis=0) for run in range(options.runs))
+    runs = [[it.rate(order, effort, is_filtered, options.seconds) for it, (effort, _) in zip(systems, efforts)] for order in orders]
     return [f"{statistics.median(rates):,.0f} (recall {recall:.3f}, effort {effort})" for rates, (effort, recall) in zip(zip(*runs), efforts)]
 
 
