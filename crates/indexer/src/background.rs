@@ -12,8 +12,8 @@ use aryavarth_topology::Database;
 use crate::definition::Definition;
 use crate::error::Result;
 use crate::indexer::{Indexer, Upkeep};
-use crate::live::Supervisor;
 use crate::moment::{Moment, Uncommitted};
+use crate::supervisor::Supervisor;
 
 /// Interval between checks for changed keys and definitions. A search does not wait for it.
 const INTERVAL: Duration = Duration::from_millis(100);

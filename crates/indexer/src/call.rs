@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Keyspace, KvStore};
+use aryavarth::{Keyspace, KvStore, Misses, Waiting};
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
 use aryavarth_data::handles::access::ReadClock;
@@ -14,7 +14,7 @@ use aryavarth_data::memory::Charge;
 use aryavarth_data::write_lock::lock_records;
 use aryavarth_data::{ClientFlags, Data, Sender};
 use aryavarth_resp::Args;
-use aryavarth_search::{Content, Host, Index, Part, SearchError, Source, Wanted};
+use aryavarth_search::{Content, Host, Index, Part, SearchError, Wanted};
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
@@ -22,8 +22,9 @@ use crate::background::Background;
 use crate::definition::Definition;
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
-use crate::live::Supervisor;
+use crate::live::LiveIndex;
 use crate::moment::{Moment, Uncommitted};
+use crate::supervisor::Supervisor;
 
 /// What a command on another thread needs of its connection.
 pub struct Call {
@@ -38,20 +39,29 @@ pub struct Call {
     /// Set while a replacement of all data is half done. `None` for the commands that load data.
     pub is_loading: Option<Arc<AtomicBool>>,
     pub began: Duration,
+    /// Whether other commands wait for the keys or the thread of the call.
+    pub delays_others: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The start of the enclosing transaction or script, or `began` if there is none.
+    pub delays_since: Duration,
 }
 
 impl Call {
     /// Waits for the earlier writes of the connection. `timeout` is in milliseconds; 0 for none.
+    /// A call that delays others also ends after `search-timeout`, regardless of `timeout`.
     pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
         data.await_all(&self.earlier)?;
+        let after = |start: Duration, millis| {
+            start.checked_add(Duration::from_millis(millis)).filter(|_| millis > 0)
+        };
         Ok(Running {
             call: self,
             shards: self.shard.into_iter().collect(),
             background: Background { data, uncommitted: &self.uncommitted },
-            deadline: self
-                .began
-                .checked_add(Duration::from_millis(timeout))
-                .filter(|_| timeout > 0),
+            deadline: after(self.began, timeout),
+            deadline_if_awaited: after(
+                self.delays_since,
+                data.config.current().search_timeout.0.unsigned_abs(),
+            ),
             charge: RefCell::new(data.charge(self.sender)),
             is_lost: Cell::new(false),
         })
@@ -65,6 +75,8 @@ pub struct Running<'c> {
     shards: Vec<QueueId>,
     background: Background<'c>,
     deadline: Option<Duration>,
+    /// Applies while other commands wait for the call.
+    deadline_if_awaited: Option<Duration>,
     charge: RefCell<Charge<'c>>,
     /// Whether the replica could not be read, as while it receives a snapshot.
     is_lost: Cell<bool>,
@@ -74,6 +86,11 @@ impl Running<'_> {
     /// For a call that reads these shards of a cluster.
     pub fn of_shards(self, shards: Vec<QueueId>) -> Self {
         Running { shards, ..self }
+    }
+
+    /// For work that only a shutdown or its client may end.
+    pub fn without_deadlines(self) -> Self {
+        Running { deadline: None, deadline_if_awaited: None, ..self }
     }
 
     /// Calls `search` with an index that has all acknowledged writes.
@@ -87,8 +104,7 @@ impl Running<'_> {
         let reading = live
             .read(self)
             .map_err(|it| if self.is_lost.get() { LOST } else { command_error(it) })?;
-        let host =
-            Documents { running: self, moment: Some((&reading.moment, definition.schema.source)) };
+        let host = Documents { running: self, moment: Some((&reading.moment, &live)) };
         search(reading.index(), &host).map_err(command_error)
     }
 
@@ -148,17 +164,34 @@ impl<'c> Supervisor<'c> for Running<'c> {
 
 struct Documents<'d, 'c> {
     running: &'d Running<'c>,
-    moment: Option<(&'d Moment<'d>, Source)>,
+    moment: Option<(&'d Moment<'d>, &'d LiveIndex)>,
 }
 
 impl Host for Documents<'_, '_> {
     fn read(&self, key: &[u8], wanted: Wanted<'_>) -> aryavarth_search::Result<Option<Content>> {
-        let Some((moment, source)) = self.moment else { return Ok(None) };
+        let Some((moment, live)) = self.moment else { return Ok(None) };
         // The search charges for what it keeps.
         let mut copy = self.running.background.data.charge(self.running.call.sender);
-        let mut charge = |bytes| if copy.take(bytes) { Ok(()) } else { Err(no_memory().into()) };
-        let stored = moment.document(key, source, wanted, &mut charge);
-        Ok(stored.map_err(|error| SearchError::Host(error.to_string()))?.map(|it| it.content))
+        let stored = moment.document(key, live.schema.source, wanted, &mut |it| copy.take(it));
+        let stored = stored.map_err(|error| SearchError::Host(error.to_string()))?;
+        stored.map(|it| it.content.ok_or_else(no_memory)).transpose()
+    }
+
+    fn fetch(&self, keys: &[&[u8]], wanted: Wanted<'_>) {
+        let store = self.running.store();
+        let Some((moment, live)) = self.moment.filter(|_| store.exceeds_memory()) else { return };
+        // First the records of the keys, then the fields of large hashes.
+        for _ in 0..2 {
+            for key in keys {
+                let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
+                // The read that follows reports errors.
+                let _ = Waiting::Refused.during(attempt);
+            }
+            if !Misses::exist() {
+                break;
+            }
+            store.fetch(Misses::take());
+        }
     }
 
     fn charge(&self, bytes: usize) -> aryavarth_search::Result<()> {
@@ -166,11 +199,15 @@ impl Host for Documents<'_, '_> {
     }
 
     fn check(&self) -> aryavarth_search::Result<()> {
-        let Running { call, background, deadline, .. } = self.running;
+        let Running { call, background, deadline, deadline_if_awaited, .. } = self.running;
         if background.data.shutdown.is_closing() || call.client.killed.load(Ordering::Relaxed) {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
         }
-        if deadline.is_some_and(|it| clock::monotonic() > it) {
+        let is_awaited =
+            || (call.delays_others)() || self.moment.is_some_and(|(_, live)| live.is_awaited());
+        let has_passed =
+            |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic() > it);
+        if has_passed(deadline) || has_passed(deadline_if_awaited) && is_awaited() {
             Err(SearchError::Timeout)
         } else {
             Ok(())

@@ -1,6 +1,6 @@
 //! The rows of aggregations that their clients have not read yet. They count as memory of clients.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +16,11 @@ const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
 const TOO_MANY: CommandError =
     CommandError::text("ERR too many open cursors: read them to their end, or use FT.CURSOR DEL");
 
+/// Open cursors, by the [scope](crate::Definition::scope) of their index and their id.
 #[derive(Default)]
-pub struct Cursors(Mutex<HashMap<u64, Open>>);
+pub struct Cursors(Mutex<BTreeMap<(u128, u64), Open>>);
 
 struct Open {
-    /// The [id](crate::Definition::id) of the index, for which a reader needs permission.
-    index: u128,
     options: Cursor,
     total: u64,
     rows: VecDeque<Row>,
@@ -38,14 +37,14 @@ impl Cursors {
         memory: &Arc<ClientMemory>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        if rows.len() > options.count && self.count() >= MAX_CURSORS {
+        let count = || self.0.lock().range((index, 0)..=(index, u64::MAX)).count();
+        if rows.len() > options.count && count() >= MAX_CURSORS {
             return Err(TOO_MANY);
         }
         let _memory = memory.hold(rows.iter().skip(options.count).map(Row::memory).sum());
-        let open =
-            Open { index, options, total, rows: rows.into(), last_used: Duration::ZERO, _memory };
+        let open = Open { options, total, rows: rows.into(), last_used: Duration::ZERO, _memory };
         // JavaScript has integers of 53 bits.
-        self.advance((random() >> 12) + 1, open, options.count, reply);
+        self.advance((index, (random() >> 12) + 1), open, options.count, reply);
         Ok(())
     }
 
@@ -59,7 +58,7 @@ impl Cursors {
     ) -> CommandResult {
         let open = self.take(index, id)?;
         let count = count.unwrap_or(open.options.count);
-        self.advance(id, open, count, reply);
+        self.advance((index, id), open, count, reply);
         Ok(())
     }
 
@@ -74,24 +73,28 @@ impl Cursors {
     pub(crate) fn remove_idle(&self, now: Duration) {
         let is_idle =
             |open: &Open| open.last_used + Duration::from_millis(open.options.max_idle) < now;
-        let idle: Vec<_> = self.0.lock().extract_if(|_, open| is_idle(open)).collect();
+        let idle: Vec<_> = self.0.lock().extract_if(.., |_, open| is_idle(open)).collect();
         // Not under the lock, as there may be many rows.
         drop(idle);
     }
 
     fn take(&self, index: u128, id: u64) -> Result<Open, CommandError> {
-        let mut cursors = self.0.lock();
-        cursors.get(&id).filter(|open| open.index == index).ok_or(NOT_FOUND)?;
-        cursors.remove(&id).ok_or(NOT_FOUND)
+        self.0.lock().remove(&(index, id)).ok_or(NOT_FOUND)
     }
 
-    fn advance(&self, id: u64, mut open: Open, count: usize, reply: &mut Reply<'_>) {
+    fn advance(
+        &self,
+        (index, id): (u128, u64),
+        mut open: Open,
+        count: usize,
+        reply: &mut Reply<'_>,
+    ) {
         let rows: Vec<Row> = open.rows.drain(..count.min(open.rows.len())).collect();
         reply.array(2);
         write_rows(open.total, &rows, reply);
         reply.integer(if open.rows.is_empty() { 0 } else { id as i64 });
         if !open.rows.is_empty() {
-            self.0.lock().insert(id, Open { last_used: clock::monotonic(), ..open });
+            self.0.lock().insert((index, id), Open { last_used: clock::monotonic(), ..open });
         }
     }
 }

@@ -71,6 +71,12 @@ impl Definition {
         if words.bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
     }
 
+    /// A hash of the name and the prefixes, which decide who may read the index. `FT.ALTER` keeps it.
+    pub fn scope(&self) -> u128 {
+        let prefixes = self.schema.prefixes.iter().map(Vec::as_slice);
+        xxh3_128(list([&*self.name].into_iter().chain(prefixes)).as_bytes())
+    }
+
     /// Whether a library stores a definition.
     pub fn is_library(code: &[u8]) -> bool {
         code.starts_with(INDEX_LIBRARY.as_bytes())

@@ -10,10 +10,10 @@
 #![allow(clippy::disallowed_methods, reason = "the files are no part of the store")]
 
 use std::fs;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use aryavarth_search::SavedGraphs;
+use aryavarth_search::{Index, SavedGraphs};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) struct GraphFiles {
@@ -41,19 +41,18 @@ impl GraphFiles {
         std::iter::from_fn(|| part().zip(part())).collect()
     }
 
-    pub fn write(&self, index: &[u8], graphs: &SavedGraphs) -> io::Result<()> {
+    /// Streams the graphs to a file, as a full server has no memory for a copy.
+    pub fn write(&self, name: &[u8], index: &Index) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         let new = self.folder.join("new");
         let write = || {
             let mut file = BufWriter::new(fs::File::create(&new)?);
-            for part in graphs.iter().flat_map(|(name, edges)| [name, edges]) {
-                file.write_all(
-                    &u32::try_from(part.len()).map_err(io::Error::other)?.to_le_bytes(),
-                )?;
-                file.write_all(part)?;
+            for (field, vectors) in index.vectors() {
+                write_part(&mut file, |file| file.write_all(field))?;
+                write_part(&mut file, |file| vectors.save_to(file))?;
             }
             file.flush()?;
-            fs::rename(&new, self.path(index))
+            fs::rename(&new, self.path(name))
         };
         // The store may need the space.
         write().inspect_err(|_| _ = fs::remove_file(&new))
@@ -68,4 +67,18 @@ impl GraphFiles {
             }
         }
     }
+}
+
+/// Calls `write`, and puts the length of its bytes before them.
+fn write_part<F: Write + Seek>(
+    file: &mut F,
+    write: impl FnOnce(&mut F) -> io::Result<()>,
+) -> io::Result<()> {
+    let header = file.stream_position()?;
+    file.write_all(&[0; 4])?;
+    write(file)?;
+    let length = u32::try_from(file.stream_position()? - header - 4).map_err(io::Error::other)?;
+    file.seek(SeekFrom::Start(header))?;
+    file.write_all(&length.to_le_bytes())?;
+    file.seek(SeekFrom::End(0)).map(drop)
 }

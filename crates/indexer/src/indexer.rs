@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, KvStore, Watcher};
@@ -13,7 +13,9 @@ use parking_lot::{Mutex, RwLock};
 use crate::cursors::Cursors;
 use crate::definition::Definition;
 use crate::graph_files::GraphFiles;
-use crate::live::{LiveIndex, Supervisor};
+use crate::live::{LiveIndex, Status};
+use crate::supervisor::Supervisor;
+use crate::usage::{Totals, Usage};
 
 /// How long a dropped index is kept. Some applications drop and create their index at each start.
 const KEPT: Duration = Duration::from_secs(60);
@@ -55,15 +57,15 @@ pub struct Indexer {
     indexes: Arc<Indexes>,
     /// Held while an index is added or removed.
     changing: Mutex<()>,
-    memory: Arc<AtomicUsize>,
+    totals: Arc<Totals>,
     files: GraphFiles,
 }
 
 impl Indexer {
     pub fn new(store: &KvStore) -> Indexer {
-        let (cursors, indexes, changing, memory) = Default::default();
+        let (cursors, indexes, changing, totals) = Default::default();
         let files = GraphFiles::in_directory(store.directory());
-        Indexer { cursors, store: store.clone(), indexes, changing, memory, files }
+        Indexer { cursors, store: store.clone(), indexes, changing, totals, files }
     }
 
     /// The index of a definition, if it has begun.
@@ -78,7 +80,23 @@ impl Indexer {
 
     /// Memory of all indexes, in bytes.
     pub fn memory(&self) -> usize {
-        self.memory.load(Ordering::Relaxed)
+        self.totals.memory.load(Ordering::Relaxed)
+    }
+
+    /// Whether [`slows`](Indexer::slows) may be true for some key.
+    #[inline]
+    pub fn may_slow_writers(&self) -> bool {
+        self.totals.may_slow_writers.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write of these keys of database 0 should wait, as an index is catching up with earlier ones.
+    pub fn slows(&self, keys: &[&[u8]], now: Duration) -> bool {
+        let indexes = self.indexes.0.read();
+        let mut behind = indexes.values().filter(|it| it.usage.slows_writers(now)).peekable();
+        if behind.peek().is_none() {
+            self.totals.may_slow_writers.store(false, Ordering::Relaxed);
+        }
+        behind.any(|index| keys.iter().any(|key| index.schema.covers(key)))
     }
 
     fn all(&self) -> Vec<(u128, Arc<LiveIndex>)> {
@@ -96,7 +114,7 @@ impl Indexer {
         let graphs = earlier.filter_map(|(_, index)| index.if_complete(Index::save_graphs)).next();
         let graphs = graphs.unwrap_or_else(|| self.files.read(name));
         let index =
-            LiveIndex::new(name.clone(), Arc::clone(schema), graphs, Arc::clone(&self.memory));
+            LiveIndex::new(name.clone(), Arc::clone(schema), graphs, Usage::new(&self.totals));
         let index = Arc::new(index);
         self.store.set_watcher(Some(Arc::clone(&self.indexes) as Arc<dyn Watcher>));
         self.indexes.0.write().insert(*id, Arc::clone(&index));
@@ -170,6 +188,18 @@ impl Upkeep {
         if all.len() < self.notes.len() {
             all.iter().for_each(|(_, index)| index.retry());
         }
+        // A small index may have grown beyond the limit. The largest one makes room for it.
+        // Not while a dropped index, or one that is being built, may give way instead.
+        let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
+            let Status { percent, is_too_large, .. } = index.status();
+            (percent == 100 || is_too_large) && defined.iter().any(|(defined, _)| defined == id)
+        };
+        if indexer.memory() > memory_limit
+            && all.iter().all(is_lasting)
+            && let Some((_, largest)) = all.iter().max_by_key(|(_, index)| index.usage.memory())
+        {
+            largest.try_evict(memory_limit);
+        }
         self.notes.retain(|id, _| all.iter().any(|(known, _)| known == id));
         // Not at the start, when a node may not know its definitions yet.
         if now - *self.last_sweep.get_or_insert(now) > RETRY_DELAY {
@@ -217,18 +247,18 @@ impl Upkeep {
 }
 
 impl Notes {
-    fn save(&mut self, files: &GraphFiles, index: &LiveIndex) {
-        let graphs = index.if_complete(|index| {
+    fn save(&mut self, files: &GraphFiles, live: &LiveIndex) {
+        let saved = live.if_complete(|index| {
             let documents = index.counts(aryavarth_search::Part::Whole).indexed;
             let changes = index.graph_changes();
             let is_due =
                 changes.abs_diff(self.saved_changes) >= FEWEST_CHANGES.max(documents / 100);
-            is_due.then(|| (index.save_graphs(), changes))
+            is_due.then(|| (files.write(&live.name, index), changes))
         });
-        let Some((graphs, changes)) = graphs.flatten() else { return };
+        let Some((outcome, changes)) = saved.flatten() else { return };
         self.saved_changes = changes;
-        if let Err(error) = files.write(&index.name, &graphs) {
-            tracing::warn!(index = %index.name.escape_ascii(), %error, "graph not saved: a restart builds it again");
+        if let Err(error) = outcome {
+            tracing::warn!(index = %live.name.escape_ascii(), %error, "graph not saved: a restart builds it again");
         }
     }
 }

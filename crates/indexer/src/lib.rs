@@ -25,6 +25,8 @@ mod indexer;
 mod live;
 mod moment;
 mod pending;
+mod supervisor;
+mod usage;
 
 pub use self::background::keep_current;
 pub use self::call::{Call, Running, answer_for, command_error};

@@ -13,16 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Error, Keyspace, KeyspaceNumber, KvStore, ScanPosition};
+use aryavarth::{Error, Keyspace, KeyspaceNumber, ScanPosition};
 use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
 use crate::error::{IndexerError, Result};
 use crate::moment::{Moment, is_document};
 use crate::pending::{Changed, Pending, covers};
+use crate::supervisor::Supervisor;
+use crate::usage::Usage;
 
 /// Number of keys that one step reads. Searches run between steps.
 const STEP: usize = 256;
+/// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
+const LARGEST_DOCUMENT: usize = 64 << 20;
 /// How long background work waits for a search. Other searches and indexes wait meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -31,31 +35,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the saving of graphs waits for searches.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The thread that works on an index: a search, or the background thread.
-pub trait Supervisor<'m> {
-    fn store(&self) -> &KvStore;
-
-    /// The keyspace of database 0.
-    fn keyspace(&self) -> &'m Keyspace;
-
-    /// Takes a snapshot.
-    fn moment(&self) -> Result<Moment<'m>>;
-
-    /// Fails if the work must end. It is continued later.
-    fn check(&self) -> Result<()>;
-
-    /// Maximum memory of all indexes, in bytes.
-    fn memory_limit(&self) -> usize;
-}
-
 pub struct LiveIndex {
     pub(crate) name: Vec<u8>,
-    schema: Arc<Schema>,
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) usage: Usage,
     pending: Mutex<Pending>,
     state: RwLock<State>,
-    /// The memory of this index, and of all.
-    memory: AtomicUsize,
-    total_memory: Arc<AtomicUsize>,
+    /// Number of searches that wait for `state`.
+    waiting: AtomicUsize,
     /// 100 once the scan has ended.
     percent: AtomicUsize,
     is_too_large: AtomicBool,
@@ -104,7 +91,7 @@ impl LiveIndex {
         name: Vec<u8>,
         schema: Arc<Schema>,
         graphs: SavedGraphs,
-        total_memory: Arc<AtomicUsize>,
+        usage: Usage,
     ) -> LiveIndex {
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
         let mut pending = Pending::new(KeyspaceNumber::DEFAULT);
@@ -114,17 +101,22 @@ impl LiveIndex {
             schema,
             pending: Mutex::new(pending),
             state: RwLock::new(State { index, phase: Phase::New(graphs) }),
-            memory: AtomicUsize::new(0),
-            total_memory,
+            usage,
+            waiting: AtomicUsize::new(0),
             percent: AtomicUsize::new(0),
             is_too_large: AtomicBool::new(false),
         }
     }
 
     pub fn status(&self) -> Status {
-        let [memory, percent] = [&self.memory, &self.percent].map(|it| it.load(Ordering::Relaxed));
+        let (memory, percent) = (self.usage.memory(), self.percent.load(Ordering::Relaxed));
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         Status { memory, percent, pending: self.pending.lock().len(), is_too_large }
+    }
+
+    /// Whether a search waits for the lock of the index.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
     }
 
     /// Notes a write.
@@ -156,7 +148,7 @@ impl LiveIndex {
     }
 
     fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
-        let state = wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
+        let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
         if matches!(state.phase, Phase::Following) {
             let moment = supervisor.moment()?;
             let is_current = self.pending.lock().len() == 0
@@ -168,7 +160,8 @@ impl LiveIndex {
         }
         drop(state);
         loop {
-            let mut state = wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
+            let mut state =
+                self.wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
             let caught_up =
                 supervisor.check().and_then(|()| self.advance(&mut state, supervisor, usize::MAX));
             match caught_up {
@@ -180,6 +173,25 @@ impl LiveIndex {
             }
             RwLockWriteGuard::unlock_fair(state);
         }
+    }
+
+    /// Calls `lock` until it succeeds, or the work must end.
+    fn wait_for<G>(
+        &self,
+        supervisor: &dyn Supervisor<'_>,
+        lock: impl Fn() -> Option<G>,
+    ) -> Result<G> {
+        if let Some(guard) = lock() {
+            return Ok(guard);
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let outcome = loop {
+            if let Some(outcome) = supervisor.check().map(|()| lock()).transpose() {
+                break outcome;
+            }
+        };
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        outcome
     }
 
     /// Does one step of background work. Returns whether there was any.
@@ -220,6 +232,15 @@ impl LiveIndex {
         let state = self.state.upgradable_read();
         if matches!(state.phase, Phase::TooLarge(_)) {
             RwLockUpgradableReadGuard::upgrade(state).phase = Phase::New(SavedGraphs::new());
+        }
+    }
+
+    /// Empties the index for lack of memory, unless a search uses it.
+    pub(crate) fn try_evict(&self, limit: usize) {
+        if let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT)
+            && self.usage.total_memory() > limit
+        {
+            self.evict(&mut state, limit);
         }
     }
 
@@ -343,12 +364,24 @@ impl LiveIndex {
         let names = self.schema.needed_fields();
         while let Some(changed) = changes.first() {
             supervisor.check()?;
+            if matches!(state.phase, Phase::Following) {
+                self.usage.note_backlog(changes.len().max(self.pending.lock().len()));
+            }
+            // Otherwise vectors that are replaced faster than the graph is repaired would double its memory.
+            if state.index.make_room() {
+                continue;
+            }
             if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key)) {
                 let (source, wanted) = (self.schema.source, Wanted::Fields(&names));
+                let mut copied = 0;
+                let mut charge = |bytes| {
+                    copied += bytes;
+                    copied <= LARGEST_DOCUMENT
+                };
                 if !moment.uncommitted.is_empty() {
                     self.pending.lock().add(Changed::Key(key.as_slice().into()));
                 }
-                state.index.set(&key, moment.document(&key, source, wanted, &mut |_| Ok(()))?);
+                state.index.set(&key, moment.document(&key, source, wanted, &mut charge)?);
                 self.count_memory(state, supervisor.memory_limit())?;
             }
             changes.pop_first();
@@ -356,39 +389,28 @@ impl LiveIndex {
         self.count_memory(state, supervisor.memory_limit()).map(|()| moment)
     }
 
-    /// Empties the index if it has grown, and all together exceed the limit.
+    /// Empties the index if it has grown, and all together exceed the limit. A complete index that stays within an
+    /// equal share of the limit is kept: the background thread then empties the largest one.
     fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
-        let update = |memory: usize| {
-            let growth = memory.wrapping_sub(self.memory.swap(memory, Ordering::Relaxed));
-            self.total_memory.fetch_add(growth, Ordering::Relaxed).wrapping_add(growth)
-        };
-        let (before, memory) = (self.memory.load(Ordering::Relaxed), state.index.memory());
-        if update(memory) <= limit || memory <= before {
+        let before = self.usage.memory();
+        self.usage.set_memory(state.index.memory());
+        let is_protected =
+            matches!(state.phase, Phase::Following) && self.usage.is_within_share(limit);
+        if self.usage.memory() <= before || self.usage.total_memory() <= limit || is_protected {
             return Ok(());
         }
+        self.evict(state, limit);
+        Err(IndexerError::TooLarge { limit })
+    }
+
+    fn evict(&self, state: &mut State, limit: usize) {
+        // First, as freeing takes long, and another index could be emptied meanwhile.
+        self.usage.set_memory(0);
         let index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
         *state = State { index, phase: Phase::TooLarge(limit) };
         self.pending.lock().has_gap = true;
         self.percent.store(0, Ordering::Relaxed);
         self.is_too_large.store(true, Ordering::Relaxed);
-        update(0);
         tracing::error!(index = %self.name.escape_ascii(), limit, "index too large for search-max-memory");
-        Err(IndexerError::TooLarge { limit })
-    }
-}
-
-/// Calls `lock` until it succeeds, or the work must end.
-fn wait_for<G>(supervisor: &dyn Supervisor<'_>, lock: impl Fn() -> Option<G>) -> Result<G> {
-    loop {
-        match lock() {
-            Some(guard) => return Ok(guard),
-            None => supervisor.check()?,
-        }
-    }
-}
-
-impl Drop for LiveIndex {
-    fn drop(&mut self) {
-        self.total_memory.fetch_sub(*self.memory.get_mut(), Ordering::Relaxed);
     }
 }

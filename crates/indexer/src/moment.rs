@@ -73,15 +73,22 @@ impl Uncommitted {
 struct Gathered<'c> {
     fields: Vec<(Vec<u8>, Vec<u8>)>,
     deadline: Option<UnixMillis>,
-    charge: &'c mut dyn FnMut(usize) -> Result<()>,
+    charge: &'c mut dyn FnMut(usize) -> bool,
+    /// Whether `charge` has accepted all bytes so far.
+    is_complete: bool,
 }
 
 impl Gathered<'_> {
-    fn add(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> Result<()> {
-        (self.charge)(name.len() + value.len() + OVERHEAD)?;
-        self.fields.push((name.to_vec(), value.to_vec()));
+    fn may_copy(&mut self, bytes: usize) -> bool {
+        self.is_complete = self.is_complete && (self.charge)(bytes);
+        self.is_complete
+    }
+
+    fn add(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) {
+        if self.may_copy(name.len() + value.len() + OVERHEAD) {
+            self.fields.push((name.to_vec(), value.to_vec()));
+        }
         self.deadline = self.deadline.into_iter().chain(deadline).min();
-        Ok(())
     }
 }
 
@@ -103,23 +110,25 @@ pub(crate) fn is_document(source: Source, entry: &EntryRef<'_>) -> bool {
 }
 
 impl Moment<'_> {
-    /// The document at a key, if it has this type. `charge` is called before bytes are copied.
+    /// The document at a key, if it has this type. `charge` is asked before bytes are copied. If it refuses,
+    /// the document has no content.
     ///
     /// # Errors
-    /// Those of the store, and of `charge`.
+    /// Those of the store.
     pub fn document(
         &self,
         key: &[u8],
         source: Source,
         wanted: Wanted<'_>,
-        charge: &mut dyn FnMut(usize) -> Result<()>,
+        charge: &mut dyn FnMut(usize) -> bool,
     ) -> Result<Option<Stored>> {
-        let mut gathered = Gathered { fields: Vec::new(), deadline: None, charge };
+        let mut gathered =
+            Gathered { fields: Vec::new(), deadline: None, charge, is_complete: true };
         let found = self.read(self.keyspace, key, |entry| {
             (gathered.fields, gathered.deadline) = (Vec::new(), entry.expires_at);
-            self.open(&entry, source, wanted, &mut gathered).map(|found| (found, entry.version))
+            (self.open(&entry, source, wanted, &mut gathered), entry.version)
         })?;
-        let Some((found, version)) = found.transpose()? else { return Ok(None) };
+        let Some((found, version)) = found else { return Ok(None) };
         if let Found::LargeHash(id) = found {
             self.gather(id, wanted, &mut gathered)?;
         }
@@ -128,6 +137,7 @@ impl Moment<'_> {
             Found::SmallHash | Found::LargeHash(_) => Content::Hash(gathered.fields),
             Found::Json(text) => Content::Json(text),
         };
+        let content = gathered.is_complete.then_some(content);
         let (deadline, slot) = (gathered.deadline.map(|at| at.0), Slot::of(key).number());
         Ok(Some(Stored { content, order: version.0, deadline, slot }))
     }
@@ -138,22 +148,26 @@ impl Moment<'_> {
         source: Source,
         wanted: Wanted<'_>,
         gathered: &mut Gathered<'_>,
-    ) -> Result<Found> {
+    ) -> Found {
         if !is_document(source, entry) {
-            return Ok(Found::Other);
+            return Found::Other;
         }
         if let Some(text) = json::text_of(entry.tag, entry.value) {
-            return (gathered.charge)(text.len()).map(|()| Found::Json(text.to_vec()));
+            return Found::Json(if gathered.may_copy(text.len()) {
+                text.to_vec()
+            } else {
+                Vec::new()
+            });
         }
         if let Some(id) = CollectionId::of_record(entry.tag, entry.value) {
-            return Ok(Found::LargeHash(id));
+            return Found::LargeHash(id);
         }
         for field in Fields::of(entry.value, self.now) {
             if !matches!(wanted, Wanted::Fields(names) if !names.contains(&field.name)) {
-                gathered.add(field.name, field.value, field.deadline)?;
+                gathered.add(field.name, field.value, field.deadline);
             }
         }
-        Ok(Found::SmallHash)
+        Found::SmallHash
     }
 
     fn gather(
@@ -163,23 +177,28 @@ impl Moment<'_> {
         gathered: &mut Gathered<'_>,
     ) -> Result<()> {
         for part in [Part::Names, Part::Expiring] {
-            let mut add = |name: &[u8], value: &[u8]| match elements::split_deadline(value) {
-                _ if part == Part::Names => gathered.add(name, value, None),
-                Some((at, value)) if at > self.now => gathered.add(name, value, Some(at)),
-                _ => Ok(()),
-            };
+            let add =
+                |to: &mut Gathered<'_>, name: &[u8], value: &[u8]| match elements::split_deadline(
+                    value,
+                ) {
+                    _ if part == Part::Names => to.add(name, value, None),
+                    Some((at, value)) if at > self.now => to.add(name, value, Some(at)),
+                    _ => {}
+                };
             let Wanted::Fields(names) = wanted else {
                 self.each_element(id.range(MainParts::only(part)), |key, value| {
-                    add(elements::name(elements::suffix(key)), value)
+                    add(gathered, elements::name(elements::suffix(key)), value);
+                    gathered.is_complete
                 })?;
                 continue;
             };
             for name in names {
-                let key = id.named_key(part, name);
-                // A read may be repeated, so the value is added afterwards.
-                if let Some(value) = self.read(self.elements, &key, |it| it.value.to_vec())? {
-                    add(name, &value)?;
-                }
+                let count = gathered.fields.len();
+                self.read(self.elements, &id.named_key(part, name), |entry| {
+                    // A read may be repeated.
+                    gathered.fields.truncate(count);
+                    add(gathered, name, entry.value);
+                })?;
             }
         }
         Ok(())
@@ -218,20 +237,24 @@ impl Moment<'_> {
         })
     }
 
+    /// Calls `show` with the key and the value of each element, until it returns false.
     fn each_element(
         &self,
         range: Range<Vec<u8>>,
-        mut show: impl FnMut(&[u8], &[u8]) -> Result<()>,
+        mut show: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<()> {
         let newer = self.uncommitted.records.get(&self.elements.number());
         for entry in self.snapshot.range(self.elements, range.clone()) {
             let entry = entry?;
-            if !newer.is_some_and(|newer| newer.contains_key(&entry.key)) {
-                show(&entry.key, &entry.value)?;
+            let is_current = !newer.is_some_and(|newer| newer.contains_key(&entry.key));
+            if is_current && !show(&entry.key, &entry.value) {
+                return Ok(());
             }
         }
         for (key, record) in newer.into_iter().flat_map(|newer| newer.range(range.clone())) {
-            record.as_ref().map_or(Ok(()), |record| show(key, &record.value))?;
+            if record.as_ref().is_some_and(|record| !show(key, &record.value)) {
+                break;
+            }
         }
         Ok(())
     }

@@ -19,6 +19,9 @@ pub trait Host {
     /// The content of a key at the moment that the index shows.
     fn read(&self, key: &[u8], wanted: Wanted<'_>) -> Result<Option<Content>>;
 
+    /// Announces reads, so that the disk can do them at the same time.
+    fn fetch(&self, _keys: &[&[u8]], _wanted: Wanted<'_>) {}
+
     /// Called before the search uses so many further bytes. They count until it ends.
     fn charge(&self, bytes: usize) -> Result<()>;
 

@@ -38,7 +38,8 @@ pub enum Content {
 /// A key as the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    pub content: Content,
+    /// `None` if it is too large to be copied.
+    pub content: Option<Content>,
     /// Of results with the same rank, the one with the lower number is first.
     pub order: u64,
     /// When the key or one of its fields expires next. The key must be read again then.
@@ -178,7 +179,10 @@ impl Opened {
                 (Json::Number(number), FieldKind::Numeric) => number.to_string(),
                 (Json::Bool(yes), FieldKind::Tag { .. }) => yes.to_string(),
                 (Json::String(text), kind) if !matches!(kind, FieldKind::Numeric) => text.clone(),
-                (_, kind) => return Err(format!("Invalid JSON type for a {} field", kind.name())),
+                (_, kind) => {
+                    let (kind, name) = (kind.name(), quoted(&field.name));
+                    return Err(format!("Invalid JSON type for the {kind} field `{name}`"));
+                }
             };
             length.add(text.len())?;
             scalars.push(text.into_bytes());
@@ -244,11 +248,13 @@ impl Document {
         }
         let language = opened.text(schema.language_field.as_ref());
         let score = opened.text(schema.score_field.as_ref()).and_then(|it| parse_number(&it));
+        let language = language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language);
         let mut length = Length::default();
-        let fields = schema.fields.iter().map(|field| extract(schema, field, opened, &mut length));
+        let fields =
+            schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));
         Ok(Some(Document {
             fields: fields.collect::<Extracted<_>>()?,
-            language: language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language),
+            language,
             score: score.filter(|score| score.is_finite()).unwrap_or(schema.score),
         }))
     }
@@ -257,6 +263,7 @@ impl Document {
 fn extract(
     schema: &Schema,
     field: &Field,
+    language: Language,
     opened: &Opened,
     length: &mut Length,
 ) -> Extracted<(Values, Option<Vec<u8>>)> {
@@ -282,7 +289,7 @@ fn extract(
             let kept = kept.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
             Values::Terms(vec![kept.map(|tag| tag_of(field, tag.to_vec())).collect()])
         }
-        _ => Values::Terms(texts.map(|text| words(schema, field, text)).collect()),
+        _ => Values::Terms(texts.map(|text| words(schema, field, language, text)).collect()),
     };
     if let Values::Terms(lists) = &values {
         lists.iter().flatten().try_for_each(|term| check_length(term.len(), LONGEST_TERM))?;
@@ -295,11 +302,11 @@ pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
     if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
 }
 
-fn words(schema: &Schema, field: &Field, text: &[u8]) -> Vec<Vec<u8>> {
+fn words(schema: &Schema, field: &Field, language: Language, text: &[u8]) -> Vec<Vec<u8>> {
     if text.is_empty() && field.has(Flag::IndexEmpty) {
         return vec![Vec::new()];
     }
-    text::words(text).filter(|word| !schema.stop_words.contains(word)).collect()
+    text::words(text, language).filter(|word| !schema.stop_words.contains(word)).collect()
 }
 
 fn number(text: &[u8]) -> Extracted<f64> {

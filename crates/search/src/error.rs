@@ -13,6 +13,8 @@ pub enum SearchError {
     /// An argument is wrong. The text says which.
     #[error("{0}")]
     Invalid(String),
+    #[error("Duplicate field in schema - {0}")]
+    DuplicateField(String),
     /// Redis has this option.
     #[error("ERR {0} is not supported")]
     Unsupported(String),

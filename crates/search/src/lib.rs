@@ -38,7 +38,7 @@ pub use self::info::write_info;
 pub use self::reply::{write_field_list, write_rows, write_search};
 pub use self::request::{Cursor, Defaults, Kind, Listing, Part, Request};
 pub use self::row::{Found, Rank, Row, Value};
-pub use self::schema::{Schema, Source};
+pub use self::schema::{Schema, Source, separator_before};
 
-/// Maximum number of open cursors of a server.
-pub const MAX_CURSORS: usize = 1024;
+/// Maximum number of open cursors of an index.
+pub const MAX_CURSORS: usize = 128;

@@ -88,9 +88,17 @@ impl Model<'_> {
         }
     }
 
+    fn words<'n>(&self, node: &'n Node) -> Vec<&'n Node> {
+        match node {
+            Node::And(nodes, _) => nodes.iter().flat_map(|node| self.words(node)).collect(),
+            Node::Weighted(_, node) => self.words(node),
+            _ => self.is_word(node).then_some(node).into_iter().collect(),
+        }
+    }
+
     /// Tries each choice of positions.
     fn are_close(&self, nodes: &[Node], proximity: Proximity) -> bool {
-        let words: Vec<&Node> = nodes.iter().filter(|node| self.is_word(node)).collect();
+        let words: Vec<&Node> = nodes.iter().flat_map(|node| self.words(node)).collect();
         if proximity == Proximity::ANY || words.len() < 2 {
             return true;
         }

@@ -202,7 +202,15 @@ fn the_index_answers_as_the_model_does() {
                 Some(content) => keys.0.insert(key.clone(), content.clone()),
                 None => keys.0.remove(&key),
             };
-            index.set(&key, content.map(|content| Stored { content, order, deadline: None, slot }));
+            index.set(
+                &key,
+                content.map(|content| Stored {
+                    content: Some(content),
+                    order,
+                    deadline: None,
+                    slot,
+                }),
+            );
             index.work();
             hits += if order % 4 == 0 { check(random, &index, &keys) } else { 0 };
         }
@@ -222,7 +230,10 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
     for slot in 0..5 {
         let content = content(random, Source::Hash);
         keys.0.insert(vec![slot as u8], content.clone());
-        index.set(&[slot as u8], Some(Stored { content, order: 0, deadline: None, slot }));
+        index.set(
+            &[slot as u8],
+            Some(Stored { content: Some(content), order: 0, deadline: None, slot }),
+        );
     }
     index.end_loading();
     for round in 0..20_000 {

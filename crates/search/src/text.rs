@@ -14,6 +14,8 @@ pub(crate) const SHORTEST_STEMMED: usize = 4;
 const LANGUAGES: &[(&str, Algorithm)] = &[
     ("english", Algorithm::English),
     ("arabic", Algorithm::Arabic),
+    // For the Latin words in a Chinese text.
+    ("chinese", Algorithm::English),
     ("danish", Algorithm::Danish),
     ("dutch", Algorithm::Dutch),
     ("finnish", Algorithm::Finnish),
@@ -33,7 +35,7 @@ const LANGUAGES: &[(&str, Algorithm)] = &[
 ];
 
 const MISSING_LANGUAGES: &str =
-    "armenian basque catalan chinese hindi indonesian irish lithuanian nepali serbian yiddish";
+    "armenian basque catalan hindi indonesian irish lithuanian nepali serbian yiddish";
 
 /// A row of the table of languages. The default is English.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +55,17 @@ impl Language {
 
     pub fn name(self) -> &'static str {
         LANGUAGES[usize::from(self.0)].0
+    }
+
+    /// Whether no spaces separate its words. Then each ideograph is indexed as a word, and a word of a query is
+    /// a phrase of them. That needs no dictionary.
+    fn lacks_spaces(self) -> bool {
+        self.name() == "chinese"
+    }
+
+    /// Whether the word of a query has characters that are indexed one by one.
+    pub fn splits(self, word: &[u8]) -> bool {
+        self.lacks_spaces() && (0..word.len()).any(|at| chinese_sign(&word[at..]).is_some())
     }
 
     /// The stem of a word in lower case.
@@ -86,11 +99,22 @@ pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, us
 }
 
 /// The words of a text, in lower case. A backslash makes the next character part of the word.
-pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    let mut bytes = text.iter().copied();
+pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
+    let (mut bytes, lacks_spaces) = (text.iter(), language.lacks_spaces());
     std::iter::from_fn(move || {
         let mut word = Vec::new();
-        while let Some(byte) = bytes.next() {
+        loop {
+            if lacks_spaces && let Some(sign) = chinese_sign(bytes.as_slice()) {
+                if !word.is_empty() {
+                    break;
+                }
+                bytes.nth(sign.len_utf8() - 1);
+                if sign.is_alphanumeric() {
+                    return Some(lower_case(sign.to_string().into_bytes()));
+                }
+                continue;
+            }
+            let Some(&byte) = bytes.next() else { break };
             match byte {
                 b'\\' => word.extend(bytes.next()),
                 _ if is_word_byte(byte) => word.push(byte),
@@ -100,6 +124,14 @@ pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         }
         (!word.is_empty()).then(|| lower_case(word))
     })
+}
+
+/// The character at the start of a text, if it is an ideograph or one of the marks that Chinese uses.
+fn chinese_sign(text: &[u8]) -> Option<char> {
+    let first = text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()?;
+    // General punctuation; radicals up to unified ideographs; compatibility and wide forms; rare ideographs.
+    matches!(u32::from(first), 0x2000..=0x206f | 0x2e80..=0x9fff | 0xf900..=0xffef | 0x20000..=0x3ffff)
+        .then_some(first)
 }
 
 pub(crate) fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
@@ -121,7 +153,15 @@ mod tests {
 
     #[test]
     fn punctuation_separates_words_unless_it_is_escaped() {
-        let found: Vec<_> = words("Über-all,\nsnake_case a\\-B 3.14 \\".as_bytes()).collect();
+        let text = "Über-all,\nsnake_case a\\-B 3.14 \\";
+        let found: Vec<_> = words(text.as_bytes(), Language::default()).collect();
         assert_eq!(found, ["über", "all", "snake_case", "a-b", "3", "14"].map(str::as_bytes));
+    }
+
+    #[test]
+    fn each_chinese_character_is_a_word() {
+        let chinese = Language::parse(b"chinese").unwrap();
+        let found: Vec<_> = words("“用Rust编程”，café。".as_bytes(), chinese).collect();
+        assert_eq!(found, ["用", "rust", "编", "程", "café"].map(str::as_bytes));
     }
 }

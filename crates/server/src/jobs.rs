@@ -80,6 +80,8 @@ pub struct Jobs {
     fetches: Pool<Work>,
     scripts: Pool<Work>,
     searches: Pool<Work>,
+    /// Counts queued and running searches: each holds a clone.
+    open_searches: Arc<()>,
     background: JobQueue<Work>,
     /// One entry for each running job that writes.
     writers: Mutex<Vec<Weak<()>>>,
@@ -155,8 +157,18 @@ impl Jobs {
         job: Job,
         unfinished: Unfinished,
     ) {
+        let open = Arc::clone(&self.open_searches);
+        let job: Job = Box::new(move |server, reply| {
+            let _open = open;
+            job(server, reply)
+        });
         let task = reply_work(worker, session, job, unfinished);
         self.send(server, (&self.searches, &SEARCHES), task);
+    }
+
+    /// Whether a search waits for a thread.
+    pub fn has_waiting_searches(&self) -> bool {
+        Arc::strong_count(&self.open_searches) - 1 > SEARCHES.most
     }
 
     /// Runs work that reads records from the disk.

@@ -111,10 +111,10 @@ settings! {
             Milliseconds(5000), [0, i64::MAX] "milliseconds", Live;
         /// Maximum memory of the scripts of a thread
         "script-memory-limit" script_memory_limit: Bytes = Bytes(256 << 20), [8 << 20, 64 << 30] "", Live;
-        /// Maximum memory of all search indexes; an index that would exceed it fails; 0 for half of the
+        /// Maximum memory of all search indexes; above it, a large index fails; 0 for half of the
         /// memory that the process can use
         "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Duration after which a search without `TIMEOUT` fails; 0 for no limit
+        /// Duration after which a search fails if it has no `TIMEOUT`, or if others wait for it; 0 for no limit
         "search-timeout" search_timeout: Milliseconds =
             Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;
         /// Syntax of a search without `DIALECT`

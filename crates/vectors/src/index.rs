@@ -1,6 +1,7 @@
 //! The index of one vector field.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -93,6 +94,11 @@ impl VectorIndex {
         self.graph().is_some_and(Graph::has_work)
     }
 
+    /// Whether removed vectors take much memory, and a new one would take more. [`Self::work`] ends that.
+    pub fn is_crowded(&self) -> bool {
+        self.graph().is_some_and(Graph::is_crowded)
+    }
+
     /// Links new vectors and repairs the graph around removed ones, for a millisecond or two.
     /// It handles at least one vector, which takes longer if it has thousands of dimensions.
     pub fn work(&mut self) {
@@ -145,7 +151,17 @@ impl VectorIndex {
 
     /// The edges, and a fingerprint of each node's key and vector. Empty without a graph.
     pub fn save(&self) -> Vec<u8> {
-        self.graph().map_or_else(Vec::new, Graph::save)
+        let mut bytes = Vec::new();
+        self.save_to(&mut bytes).expect("writing to a Vec cannot fail");
+        bytes
+    }
+
+    /// As [`Self::save`], without a copy in memory.
+    ///
+    /// # Errors
+    /// Those of `output`.
+    pub fn save_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        self.graph().map_or(Ok(()), |graph| graph.save(output))
     }
 
     fn search(&self, probe: &Probe<'_>, goal: Goal) -> Result<Vec<Candidate>, VectorError> {

@@ -72,6 +72,10 @@ impl Nodes {
         self.codes.memory() + tables + self.slots() as usize / 8
     }
 
+    pub fn free_slots(&self) -> usize {
+        self.free.len() as usize
+    }
+
     pub fn allocate(&mut self) -> u32 {
         if let Some(node) = self.free.min() {
             self.free.remove(node);

@@ -246,6 +246,22 @@ fn recall_survives_filters_and_churn() {
 }
 
 #[test]
+fn a_caller_that_works_while_the_graph_is_crowded_bounds_its_memory() {
+    let mut rng = Rng::with_seed(4);
+    let mut vector = || uniform(&mut rng, 16);
+    let mut model = Model::large(16, Metric::L2, |_| vector());
+    for document in (0..LARGE).chain(0..LARGE) {
+        while model.index.is_crowded() {
+            model.index.work();
+        }
+        model.set(document, vec![vector()]);
+    }
+    model.check_graph();
+    model.assert_recall(None, &mut vector);
+    assert!(model.index.graph().unwrap().nodes().slots() < LARGE * 11 / 10);
+}
+
+#[test]
 fn a_graph_search_widens_for_ranges_filters_and_documents_with_many_vectors() {
     let mut rng = Rng::with_seed(4);
     let mut model = Model::new(8, Metric::L2, GRAPH);

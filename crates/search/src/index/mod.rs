@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::column::{Column, Postings};
 use self::documents::{Documents, Entry};
 pub(crate) use self::score::Scorer;
-use crate::document::{Document, Opened, Stored, Values};
+use crate::document::{Content, Document, Opened, Stored, Values};
 use crate::error::{Result, invalid};
 use crate::request::Part;
 use crate::schema::{Field, FieldKind, Schema};
@@ -83,7 +83,8 @@ impl Index {
 
     /// Replaces the document of a key that the schema covers. `None` removes it.
     pub fn set(&mut self, key: &[u8], stored: Option<Stored>) {
-        let stored = stored.filter(|stored| stored.content.source() == self.schema.source);
+        let fits = |content: &Content| content.source() == self.schema.source;
+        let stored = stored.filter(|stored| stored.content.as_ref().is_none_or(fits));
         let Some(Stored { content, order, deadline, slot }) = stored else {
             if let Some(number) = self.documents.find(key) {
                 self.fill(number, key, None);
@@ -91,7 +92,9 @@ impl Index {
             }
             return;
         };
-        let (document, failure) = match Document::of(&self.schema, key, &Opened::new(content)) {
+        let content = content.ok_or_else(|| "the key is too large".to_owned());
+        let document = content.and_then(|it| Document::of(&self.schema, key, &Opened::new(it)));
+        let (document, failure) = match document {
             Ok(document) => (document, None),
             Err(why) => (None, Some(why)),
         };
@@ -147,13 +150,19 @@ impl Index {
         self.vectors_mut().find(|vectors| vectors.has_work()).map(VectorIndex::work);
     }
 
+    /// Works for about a millisecond on a graph whose removed vectors take much memory. Returns whether
+    /// there was one.
+    pub fn make_room(&mut self) -> bool {
+        self.vectors_mut().find(|vectors| vectors.is_crowded()).map(VectorIndex::work).is_some()
+    }
+
     /// Rises with each change of a graph.
     pub fn graph_changes(&self) -> u64 {
         self.vectors().map(|(_, vectors)| vectors.changes()).sum()
     }
 
     pub fn save_graphs(&self) -> SavedGraphs {
-        let graphs = self.vectors().map(|(field, vectors)| (field.name.clone(), vectors.save()));
+        let graphs = self.vectors().map(|(field, vectors)| (field.to_vec(), vectors.save()));
         graphs.filter(|(_, edges)| !edges.is_empty()).collect()
     }
 
@@ -208,9 +217,10 @@ impl Index {
         }
     }
 
-    fn vectors(&self) -> impl Iterator<Item = (&Field, &VectorIndex)> {
+    /// The vector indexes, with the names of their fields.
+    pub fn vectors(&self) -> impl Iterator<Item = (&[u8], &VectorIndex)> {
         let columns = self.schema.fields.iter().zip(&self.columns);
-        columns.filter_map(|(field, column)| Some((field, column.vectors()?)))
+        columns.filter_map(|(field, column)| Some((&*field.name, column.vectors()?)))
     }
 
     fn vectors_mut(&mut self) -> impl Iterator<Item = &mut VectorIndex> {

@@ -28,7 +28,11 @@ pub(super) fn nearest(
         narrow(&mut candidates, to.vector.len());
     }
     let mut best = BinaryHeap::<([u8; 8], u64, u32)>::new();
-    for Candidate { document, at_least, .. } in candidates {
+    // These are read in any case.
+    let first: Vec<u32> = candidates.iter().take(count).map(|it| it.document).collect();
+    let name = [&*reader.index.schema.fields[to.field].selector.text];
+    for (place, Candidate { document, at_least, .. }) in candidates.into_iter().enumerate() {
+        reader.fetch_ahead(&first, place, Some(Wanted::Fields(&name)));
         let farthest = best.peek().map_or(f64::NEG_INFINITY, |it| unpack_score(it.0));
         if best.len() == count && farthest <= at_least.into() {
             break;

@@ -51,7 +51,20 @@ impl Index {
     }
 }
 
+/// Number of documents that are fetched from the disk at the same time.
+const FETCHED: usize = 32;
+
 impl Reader<'_> {
+    /// Called before each of many documents is opened, with its place in `all`.
+    pub fn fetch_ahead(self, all: &[u32], place: usize, wanted: Option<Wanted<'_>>) {
+        if let Some(wanted) = wanted.filter(|_| place.is_multiple_of(FETCHED) && place < all.len())
+        {
+            let next = all[place..].iter().take(FETCHED);
+            let keys: Vec<_> = next.map(|it| &*self.index.documents.get(*it).key).collect();
+            self.budget.host.fetch(&keys, wanted);
+        }
+    }
+
     /// `None` only while all keys are being removed.
     pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened>> {
         self.budget.host.check()?;
@@ -105,8 +118,12 @@ impl Run<'_> {
         }
         keep_best(&mut ranked);
         let (mut rows, names) = (Vec::new(), self.request.needed_fields());
-        for (document, rank) in ranked.into_iter().skip(window.start) {
-            let Some(row) = self.row(document, rank, &names)? else { continue };
+        ranked.drain(..window.start.min(ranked.len()));
+        let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
+        let wanted = self.wanted(&names);
+        for (place, (document, rank)) in ranked.into_iter().enumerate() {
+            self.reader.fetch_ahead(&documents, place, wanted);
+            let Some(row) = self.row(document, rank, wanted)? else { continue };
             budget.charge(row.memory())?;
             rows.push(row);
         }
@@ -121,7 +138,7 @@ impl Run<'_> {
         hits: impl Iterator<Item = Hit>,
     ) -> Result<Found> {
         let Reader { index, budget } = self.reader;
-        budget.charge(total as usize * size_of::<Hit>())?;
+        budget.charge(total as usize * size_of::<(Hit, u32)>())?;
         let mut hits: Vec<Hit> = hits.collect();
         let order = |document| index.documents.get(document).order;
         hits.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| order(a.0).cmp(&order(b.0))));
@@ -131,9 +148,12 @@ impl Run<'_> {
         let steps = if matches!(part, Part::Whole) { &aggregation.steps[..] } else { &[] };
         let (mut pipeline, names) = (Pipeline::new(steps, budget), self.request.needed_fields());
         let is_scored = self.request.outputs.iter().any(|(_, it)| matches!(it, Origin::Score));
-        for hit in hits {
+        let documents: Vec<u32> = hits.iter().map(|(document, _)| *document).collect();
+        let wanted = self.wanted(&names);
+        for (place, hit) in hits.into_iter().enumerate() {
+            self.reader.fetch_ahead(&documents, place, wanted);
             let rank = self.rank(hit, is_scored.then_some(&self.scores))?;
-            self.row(hit.0, rank, &names)?.map_or(Ok(()), |row| pipeline.push(row))?;
+            self.row(hit.0, rank, wanted)?.map_or(Ok(()), |row| pipeline.push(row))?;
         }
         pipeline.finish(total)
     }
@@ -155,12 +175,18 @@ impl Run<'_> {
         Ok(self.value(document, rank, origin, opened.as_ref()).unwrap_or_default())
     }
 
-    /// `names` are the fields of a hash that the request needs.
-    fn row(&self, document: u32, rank: Rank, names: &[&[u8]]) -> Result<Option<Row>> {
+    /// What a row needs of its key, if anything. `names` are the fields of a hash that the request names.
+    fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<Wanted<'n>> {
+        match self.request.shows_all_fields {
+            true => Some(Wanted::All),
+            false => (!names.is_empty()).then_some(Wanted::Fields(names)),
+        }
+    }
+
+    fn row(&self, document: u32, rank: Rank, wanted: Option<Wanted<'_>>) -> Result<Option<Row>> {
         let Request { outputs, shows_all_fields, schema, .. } = self.request;
         let mut opened = None;
-        if *shows_all_fields || !names.is_empty() {
-            let wanted = if *shows_all_fields { Wanted::All } else { Wanted::Fields(names) };
+        if let Some(wanted) = wanted {
             let Some(found) = self.reader.open(document, wanted)? else { return Ok(None) };
             opened = Some(found);
         }

@@ -119,7 +119,7 @@ impl Reader<'_> {
         }
         let mut documents = parts.last().map_or(among, |part| &part.documents).clone();
         if proximity != Proximity::ANY {
-            let words: Vec<Vec<&Words>> = parts.iter().filter_map(words_of).collect();
+            let words: Vec<Vec<&Words>> = parts.iter().flat_map(sequence_of).collect();
             for document in documents.clone() {
                 if words.len() > 1 && !self.are_close(&words, proximity, document)? {
                     documents.remove(document);
@@ -139,20 +139,24 @@ impl Reader<'_> {
             let Some(terms) = column.terms().filter(|_| is_text) else { continue };
             for text in terms.of_document.get(document).split_inclusive(|term| *term == GAP) {
                 for (part, list) in parts.iter().zip(&mut lists) {
-                    self.budget.work(1 + text.len() * part.len() / 64)?;
                     let wanted = part.iter().flat_map(|it| &it.terms).filter(|it| it.0 == field);
                     let is_wanted =
                         |term| wanted.clone().any(|it| it.1.binary_search(term).is_ok());
                     let known = list.len();
-                    let found = (0..text.len()).filter(|at| is_wanted(&text[*at]));
-                    list.extend(found.map(|at| start + at));
+                    for (at, term) in text.iter().enumerate() {
+                        if at % 64 == 0 {
+                            self.budget.work(part.len())?;
+                        }
+                        list.extend(is_wanted(term).then_some(start + at));
+                    }
+                    self.budget.work(1)?;
                     self.budget.charge(size_of_val(&list[known..]))?;
                 }
                 start += text.len() + if text.ends_with(&[GAP]) { WORDS_IN_A_GAP } else { 0 };
             }
         }
         self.budget.release(lists.iter().map(|list| size_of_val(&**list)).sum());
-        Ok(lists.iter().all(|list| !list.is_empty()) && proximity.is_met(&lists))
+        Ok(lists.iter().all(|list| !list.is_empty()) && proximity.is_met(&lists, self.budget)?)
     }
 
     fn term(
@@ -195,7 +199,7 @@ impl Reader<'_> {
                 let prefix = if let Pattern::Prefix(prefix) = pattern { &prefix[..] } else { b"" };
                 let matches = pattern.matcher();
                 for (term, number) in terms.starting_with(prefix) {
-                    self.budget.work(1 + term.len() / 8)?;
+                    self.budget.work(pattern.cost(term))?;
                     numbers.extend(matches(term).then_some(number));
                 }
             }
@@ -237,6 +241,15 @@ impl Reader<'_> {
             }
         }
         Ok(gathered)
+    }
+}
+
+/// The [words](words_of) of a part. For a phrase or another intersection, those of each of its parts.
+fn sequence_of(part: &Matches) -> Vec<Vec<&Words>> {
+    match &part.scoring {
+        Scoring::And(parts) => parts.iter().flat_map(sequence_of).collect(),
+        Scoring::Weighted(_, inner) => sequence_of(inner),
+        _ => words_of(part).into_iter().collect(),
     }
 }
 

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use aryavarth_values::geo::Point;
 
 pub(crate) use self::brackets::{bound, circle};
+use crate::budget::Budget;
+use crate::error::Result;
 use crate::schema::FieldNumber;
 use crate::text::Language;
 
@@ -114,23 +116,35 @@ impl Proximity {
 
     /// Whether one position can be chosen from each list, so that they are close enough. The lists
     /// are sorted.
-    pub fn is_met(self, lists: &[Vec<usize>]) -> bool {
+    pub fn is_met(self, lists: &[Vec<usize>], budget: &Budget<'_>) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
         let from =
             |list: &[usize], at: usize| list.get(list.partition_point(|it| *it < at)).copied();
-        if self.is_ordered {
-            return lists[0].iter().any(|&first| {
-                let last = lists[1..].iter().try_fold(first, |at, list| from(list, at + 1));
-                last.is_some_and(|last| last - first <= longest)
-            });
+        let may_be_first = if self.is_ordered { &lists[..1] } else { lists };
+        for &first in may_be_first.iter().flatten() {
+            budget.work(1 + lists.len() / 16)?;
+            let is_near = |at: Option<usize>| at.is_some_and(|at| at - first <= longest);
+            let is_met = match self.is_ordered {
+                true => is_near(lists[1..].iter().try_fold(first, |at, list| from(list, at + 1))),
+                false => lists.iter().all(|list| is_near(from(list, first))),
+            };
+            if is_met {
+                return Ok(true);
+            }
         }
-        lists.iter().flatten().any(|&first| {
-            lists.iter().all(|list| from(list, first).is_some_and(|at| at - first <= longest))
-        })
+        Ok(false)
     }
 }
 
 impl Pattern {
+    /// The units of work of a comparison with a term.
+    pub fn cost(&self, term: &[u8]) -> usize {
+        match self {
+            Pattern::Fuzzy(word, _) => 1 + term.len().min(word.len()).pow(2) / 256,
+            _ => 1 + term.len() / 8,
+        }
+    }
+
     /// A test for terms as they are written. It knows nothing of stems.
     pub fn matcher(&self) -> impl Fn(&[u8]) -> bool {
         let glob = match self {

@@ -4,7 +4,7 @@ use super::parse::{Parsed, Parser, Scope};
 use super::scanner::unescape;
 use super::{Node, Pattern, Proximity};
 use crate::document::tag_of;
-use crate::error::{Result, invalid, limit};
+use crate::error::{Result, SearchError, invalid, limit};
 use crate::schema::{FieldNumber, Flag};
 use crate::text::{self, is_word_byte, lower_case};
 
@@ -22,7 +22,12 @@ pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
 
 /// Parses one word or phrase, or `*`.
 pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
-    let term = |pattern| Ok(Some(Node::Term(scope.clone(), pattern)));
+    let language = parser.options.language;
+    let term = |pattern| match &pattern {
+        Pattern::Prefix(text) | Pattern::Glob(text) if language.splits(text) => Err(in_pattern()),
+        Pattern::Fuzzy(text, _) if language.splits(text.as_bytes()) => Err(in_pattern()),
+        _ => Ok(Some(Node::Term(scope.clone(), pattern))),
+    };
     if let Some(pattern) = wildcard(parser)? {
         return term(Pattern::Glob(lower_case(pattern)));
     }
@@ -49,13 +54,22 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
         return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
     }
     let right = if parser.input.take_here("*") { End::Open } else { End::Closed };
+    // A phrase of ideographs is found anywhere, so `*` beside one changes nothing.
+    let is_bounded = |end, byte: Option<&u8>| end == End::Closed || !byte.is_some_and(u8::is_ascii);
+    if language.splits(&word) && is_bounded(left, word.first()) && is_bounded(right, word.last()) {
+        return if is_stop_word(parser, &word) { Ok(None) } else { phrase(parser, scope, &word) };
+    }
     match pattern(left, word, right)? {
         Pattern::Exact(word) if is_stop_word(parser, &word) => Ok(None),
         Pattern::Exact(word) if !parser.options.is_verbatim => {
-            term(Pattern::Stemmed { stem: parser.options.language.stem(&word), word })
+            term(Pattern::Stemmed { stem: language.stem(&word), word })
         }
         pattern => term(pattern),
     }
+}
+
+fn in_pattern() -> SearchError {
+    SearchError::Unsupported("a Chinese character in a pattern".to_owned())
 }
 
 /// A word, a number or a parameter. Empty if none follows.
@@ -91,7 +105,7 @@ fn phrase(parser: &mut Parser<'_>, scope: &Scope, text: &[u8]) -> Parsed {
     let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.parameter_named(it).ok());
     let (text, mut nodes) = (parameter.unwrap_or(text), Vec::new());
     parser.count_term(text.len())?;
-    for word in text::words(text) {
+    for word in text::words(text, parser.options.language) {
         parser.count_term(0)?;
         if !is_stop_word(parser, &word) {
             nodes.push(term(word));

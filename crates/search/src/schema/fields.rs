@@ -8,16 +8,30 @@ use crate::error::{Result, SearchError, invalid, limit, quoted};
 use crate::words::{Words, bad};
 
 const MAX_FIELDS: usize = 1024;
+/// Ends the options of a field. No field can be mistaken for it, as `ADD` is no type.
+const SEPARATOR: [&str; 2] = ["SCHEMA", "ADD"];
+
+/// The words to insert before a field that `FT.ALTER` adds. Empty unless the field is named like an
+/// option, because Redis rejects these words.
+pub fn separator_before(identifier: &[u8]) -> &'static [&'static str] {
+    let flags = [FieldKind::Text { weight: 1.0 }, FieldKind::Tag { separator: None }].map(flags_of);
+    let flags = flags.into_iter().flatten().map(|flag| flag.name());
+    let mut options = flags.chain(["PHONETIC", "WEIGHT", "SEPARATOR"]);
+    if options.any(|it| it.as_bytes().eq_ignore_ascii_case(identifier)) { &SEPARATOR } else { &[] }
+}
 
 pub(super) fn parse_all(source: Source, mut words: Words<'_>) -> Result<Vec<Field>> {
     let mut fields: Vec<Field> = Vec::new();
     while let Some(identifier) = words.next() {
         let field = parse(source, identifier, &mut words)?;
         if fields.iter().any(|other| other.name == field.name) {
-            return Err(invalid(format!("Duplicate field in schema - {}", quoted(&field.name))));
+            return Err(SearchError::DuplicateField(quoted(&field.name)));
         }
         fields.push(field);
         limit(fields.len(), MAX_FIELDS, "fields")?;
+        if words.0.is(0, SEPARATOR[0]) && words.0.is(1, SEPARATOR[1]) && words.0.len() > 2 {
+            words.0 = words.0.from(SEPARATOR.len());
+        }
     }
     if fields.is_empty() { Err(invalid("Fields arguments are missing")) } else { Ok(fields) }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use aryavarth_json::Path;
 
+pub use self::fields::separator_before;
 pub(crate) use self::vector::VectorField;
 use crate::aggregate::Expression;
 use crate::error::{Result, invalid};

@@ -35,6 +35,7 @@ use crate::command::lookup::resolve;
 use crate::command::{Registered, pubsub};
 use crate::run::{After, ServerContext, Turn, timing};
 use crate::scripting::running::{Kind as ScriptKind, busy};
+use crate::search::backpressure;
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -261,6 +262,11 @@ impl Turn<'_> {
         let queue_id = self.queue_of(needed, session, spec, args);
         let writes = spec.needs_lock();
         if writes {
+            if self.server.search.may_slow_writers()
+                && backpressure::must_wait(&self.server.search, session, (spec, args), self.read_at)
+            {
+                return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
+            }
             match self.lock_for_write(queue_id, session, spec, args) {
                 Ok(WriteAccess::Granted) => {}
                 Ok(WriteAccess::Locked) => return Err(Flow::Retry(Wait::WriteLock)),

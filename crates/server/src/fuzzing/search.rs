@@ -42,7 +42,7 @@ pub fn search(bytes: &[u8]) -> usize {
     let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
     index.set(
         b"key",
-        Some(Stored { content: host.content.clone(), order: 0, deadline: None, slot: 0 }),
+        Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
     );
     index.end_loading();
     let (words, defaults) = (OwnedRequest::of(lines), Defaults { dialect: 2, timeout: 0 });

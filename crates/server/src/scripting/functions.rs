@@ -2,7 +2,7 @@
 //!
 //! The definition of a search index is stored as a library, too. Only dumps show it as one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +75,10 @@ impl Libraries {
             let definition = Definition::of_library(code).map_err(CommandError::because)?;
             return match self.indexes.get(&definition.name) {
                 Some(known) if !replaces && known.id != definition.id => Err(INDEX_EXISTS),
+                Some(known) if !replaces => {
+                    let aliases = &known.aliases | &definition.aliases;
+                    self.add_index(Definition { aliases, ..definition })
+                }
                 _ => self.add_index(definition),
             };
         }
@@ -126,6 +130,13 @@ impl Libraries {
     pub fn check_indexes(&self) -> CommandResult {
         let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
         if names > MAX_INDEXES { Err(TOO_MANY_INDEXES) } else { Ok(()) }
+    }
+
+    /// The names and aliases that several indexes have.
+    pub fn ambiguous_names(&self) -> BTreeSet<&[u8]> {
+        let mut seen = BTreeSet::new();
+        let names = self.indexes.values().flat_map(|it| it.aliases.iter().chain([&it.name]));
+        names.map(Vec::as_slice).filter(|name| !seen.insert(*name)).collect()
     }
 
     /// The bytes of `FUNCTION DUMP`.

@@ -1,9 +1,8 @@
-//! What a search takes from its connection: the user's permissions, and the writes that it must see.
+//! What a search takes from its connection: the writes that it must see.
 
 use std::sync::Arc;
 
 use aryavarth::Effect;
-use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
@@ -11,32 +10,13 @@ use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_indexer::{Call, Definition, Uncommitted};
 use aryavarth_search::Source;
-use aryavarth_topology::{Database, ELEMENTS};
+use aryavarth_topology::ELEMENTS;
 
 use crate::run::ServerContext;
 
-const OTHER_DATABASE: CommandError = CommandError::text("Cannot create index on db != 0");
 const IN_SHARDED_TRANSACTION: CommandError = CommandError::text(
     "ERR a search reads all shards, and a transaction or a script only one: send it by itself",
 );
-const NO_PERMISSION: CommandError =
-    CommandError::text("NOPERM User does not have the required permissions to query the index");
-
-/// Fails unless the user may do this with all keys that an index may have.
-pub(crate) fn check_permission(
-    cx: &mut ServerContext<'_, '_>,
-    definition: &Definition,
-    access: KeyFlags,
-) -> CommandResult {
-    if cx.session.database != Database::FIRST {
-        return Err(OTHER_DATABASE);
-    }
-    let user = cx.session.login.last_seen();
-    let mut prefixes = definition.schema.prefixes.iter();
-    let is_permitted = cx.session.sender.is_trusted()
-        || prefixes.all(|prefix| user.permits_prefix(cx.spec, prefix, access));
-    if is_permitted { Ok(()) } else { Err(NO_PERMISSION) }
-}
 
 /// What a command needs to see the writes that a read of a key would see.
 pub(crate) fn call_of(
@@ -44,6 +24,12 @@ pub(crate) fn call_of(
     definition: &Definition,
 ) -> Result<Call, CommandError> {
     let (data, queue_id) = (&*cx.server().data, cx.call.queue_id);
+    let (began, server) = (clock::monotonic(), Arc::clone(cx.server()));
+    let holds_keys = cx.mode == Mode::Transaction;
+    // A transaction or script runs in its own turn, so `read_at` is its start.
+    let delays_since = if holds_keys { cx.turn.read_at } else { began };
+    // The part of another node's search runs on one of the few threads for all jobs.
+    let always_delays = holds_keys || cx.session.sender == Sender::Node;
     let access = &cx.turn.access;
     let is_replicated = data.cluster.is_some() && !data.is_sharded();
     let mut call = Call {
@@ -54,7 +40,9 @@ pub(crate) fn call_of(
         uncommitted: Uncommitted::default(),
         shard: (is_replicated && access.records_lock.is_none()).then_some(queue_id),
         is_loading: (cx.session.sender != Sender::Server).then(|| cx.server().loading.flag()),
-        began: clock::monotonic(),
+        began,
+        delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),
+        delays_since,
     };
     let sees_uncommitted = cx.data().sees_uncommitted();
     match cx.mode {

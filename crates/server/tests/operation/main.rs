@@ -19,6 +19,7 @@ mod releases;
 mod replay_limits;
 mod replica;
 mod saving;
+mod search;
 mod service;
 mod settings;
 mod sockets;

@@ -4,8 +4,10 @@
 //! the count of its edges (1) and their targets (4 each); a checksum (8). The seed of the checksum
 //! covers the version and the shape.
 
+use std::io::{self, Write};
+
 use roaring::RoaringBitmap;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use super::Graph;
 use super::store::State;
@@ -21,32 +23,32 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 impl Graph {
-    pub fn save(&self) -> Vec<u8> {
-        let store = self.store();
-        let (mut count, mut edges) = (0u32, 0);
+    pub fn save(&self, output: &mut dyn Write) -> io::Result<()> {
+        let (store, mut count) = (self.store(), 0u32);
         // The saved nodes are numbered without gaps.
         let numbers: Vec<Option<u32>> = (0..store.nodes.slots())
             .map(|node| {
                 (store.is_passable(node) || store.states[node] == State::Unclaimed).then(|| {
-                    edges += store.edges.of(node).len();
                     count += 1;
                     count - 1
                 })
             })
             .collect();
-        let mut bytes = Vec::with_capacity(12 + count as usize * MIN_NODE_BYTES + 4 * edges);
-        bytes.extend(count.to_le_bytes());
+        let mut checksum = Xxh3::with_seed(self.seed());
+        let mut write = |bytes: &[u8]| {
+            checksum.update(bytes);
+            output.write_all(bytes)
+        };
+        write(&count.to_le_bytes())?;
+        let mut targets = Vec::new();
         for node in (0..store.nodes.slots()).filter(|&node| numbers[node as usize].is_some()) {
-            bytes.extend(store.nodes.fingerprints[node].to_le_bytes());
-            let degree = bytes.len();
-            bytes.push(0);
-            for target in store.edges.of(node).filter_map(|target| numbers[target as usize]) {
-                bytes.extend(target.to_le_bytes());
-                bytes[degree] += 1;
-            }
+            let saved = store.edges.of(node).filter_map(|target| numbers[target as usize]);
+            targets.splice(.., saved.map(u32::to_le_bytes));
+            write(&store.nodes.fingerprints[node].to_le_bytes())?;
+            write(&[targets.len() as u8])?;
+            write(targets.as_flattened())?;
         }
-        bytes.extend(self.checksum(&bytes));
-        bytes
+        output.write_all(&checksum.digest().to_le_bytes())
     }
 
     /// Fills a new graph with unclaimed nodes. After `None`, the graph must be dropped.
@@ -129,10 +131,13 @@ impl Graph {
     }
 
     pub(crate) fn checksum(&self, bytes: &[u8]) -> [u8; 8] {
+        xxh3_64_with_seed(bytes, self.seed()).to_le_bytes()
+    }
+
+    fn seed(&self) -> u64 {
         let coder = self.nodes().coder;
         let shape =
             [VERSION, coder.dimensions, coder.metric as usize, self.store().edges.max_degree];
-        let seed = xxh3_64(shape.map(|number| (number as u64).to_le_bytes()).as_flattened());
-        xxh3_64_with_seed(bytes, seed).to_le_bytes()
+        xxh3_64(shape.map(|number| (number as u64).to_le_bytes()).as_flattened())
     }
 }

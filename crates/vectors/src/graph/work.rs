@@ -15,6 +15,9 @@ const ENTRIES: u64 = 64;
 const REPLACEMENTS: usize = 2;
 /// A sweep reads all edges, so it waits until one of this many nodes is detached.
 const SWEEP_RATIO: u64 = 64;
+/// A graph is crowded from one dead node per `DEAD_RATIO` vectors, and at least `FEWEST_DEAD`.
+const DEAD_RATIO: usize = 16;
+const FEWEST_DEAD: usize = 256;
 /// A node that a sweep leaves with fewer edges is linked again.
 const MIN_OUTGOING: usize = 4;
 
@@ -37,6 +40,14 @@ impl Graph {
         let has_nodes = !self.unlinked.is_empty() || !self.removed.is_empty();
         self.claims.is_none()
             && (has_nodes || self.sweep.is_some() || self.is_sweep_due() || self.is_abandoned())
+    }
+
+    pub fn is_crowded(&self) -> bool {
+        let nodes = self.nodes();
+        let dead = nodes.slots() as usize - nodes.vectors();
+        nodes.free_slots() == 0
+            && dead >= FEWEST_DEAD.max(nodes.vectors() / DEAD_RATIO)
+            && self.has_work()
     }
 
     pub fn work(&mut self) {

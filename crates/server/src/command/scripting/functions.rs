@@ -23,6 +23,7 @@ use crate::run::ServerContext;
 use crate::run::script::{Program, run};
 use crate::scripting::functions::{Libraries, Loaded};
 use crate::scripting::running::Kind;
+use crate::search::permission::Permissions;
 use crate::server::Server;
 
 /// The flags of commands that change libraries. They wait for the log, which a transaction cannot.
@@ -175,11 +176,10 @@ fn change(
     change: impl Fn(&Server, &mut Libraries) -> CommandResult + Send + 'static,
     name: Option<String>,
 ) -> CommandResult {
+    let permissions = Permissions::of(cx);
     cx.offload(reply, move |server, reply| {
-        server
-            .scripting
-            .functions
-            .change(&server.data, &server.primary, |libraries| change(server, libraries))?;
+        let change = |all: &mut Libraries| permissions.guard(all, |all| change(server, all));
+        server.scripting.functions.change(&server.data, &server.primary, change)?;
         match name {
             Some(name) => reply.bulk(name.as_bytes()),
             None => reply.ok(),

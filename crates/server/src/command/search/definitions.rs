@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_indexer::{Definition, command_error};
 use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
+use aryavarth_search::{SearchError, separator_before};
 use aryavarth_topology::Database;
 
 use super::{IfMissing, UNKNOWN, find};
@@ -16,7 +16,8 @@ use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
 use crate::scripting::function_store::Locks;
 use crate::scripting::functions::{INDEX_EXISTS, Libraries};
-use crate::search::call::{call_of, check_permission};
+use crate::search::call::call_of;
+use crate::search::permission::{Permissions, check_access};
 use crate::search::question::{DuringSearch, Question};
 
 const SCAN: &str = "O(1); the index then reads all keys in the background";
@@ -92,17 +93,24 @@ fn change(
     change: impl Fn(&mut Libraries) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     let locks = if cx.mode == Mode::Transaction { Locks::Held } else { Locks::Free };
+    let permissions = Permissions::of(cx);
     cx.offload_ok(reply, move |server| {
+        let change = |libraries: &mut Libraries| permissions.guard(libraries, &change);
         server.scripting.functions.change_with(&server.data, &server.primary, locks, change)
     })
 }
 
+/// Parses the arguments of `FT.CREATE`.
+fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
+    // Before they are copied.
+    Definition::check_length(args).map_err(command_error)?;
+    Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)
+}
+
 /// `FT.CREATE index [option …] SCHEMA field …`
 fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    Definition::check_length(args).map_err(command_error)?;
-    let definition =
-        Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)?;
-    check_permission(cx, &definition, KeyFlags::ACCESS)?;
+    let definition = parse(args)?;
+    check_access(cx, &definition)?;
     // A change would replace stored functions that are invalid.
     cx.server().scripting.functions.libraries(&cx.server().data)?;
     // Only a source may replace an index: a client may lack permission for the old one.
@@ -122,8 +130,7 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 
 /// `FT._CHECK index [option …] SCHEMA field …`
 fn check(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    Definition::check_length(args).map_err(command_error)?;
-    Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)?;
+    parse(args)?;
     reply.ok();
     Ok(())
 }
@@ -138,13 +145,14 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
     }
     Definition::check_length(args).map_err(command_error)?;
-    let fields = OwnedRequest::copy(args.from(4));
+    let separator = separator_before(&args[4]).iter().map(|word| word.as_bytes());
+    let fields = OwnedRequest::of(separator.chain(args.from(4).iter()));
     change(cx, reply, move |libraries| {
         let old = libraries.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
         let words = OwnedRequest::of(old.words.args().iter().chain(fields.args().iter()));
         match Definition::new(&name, words) {
             Ok(new) => libraries.add_index(Definition { aliases: old.aliases.clone(), ..new }),
-            Err(why) if is_repeatable && why.to_string().starts_with("Duplicate field") => Ok(()),
+            Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
             Err(why) => Err(command_error(why)),
         }
     })
@@ -164,8 +172,8 @@ fn drop_index(
         Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
-    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
-    if is_repeatable(cx) && libraries.find_index(&args[1]).is_none() {
+    let libraries = || cx.server().scripting.functions.libraries(&cx.server().data);
+    if is_repeatable(cx) && libraries()?.find_index(&args[1]).is_none() {
         reply.ok();
         return Ok(());
     }
@@ -176,10 +184,11 @@ fn drop_index(
         Ok(())
     };
     // A Redis sends its replicas the removal of each key.
-    if !removes_keys || is_repeatable(cx) {
+    if !removes_keys || is_repeatable(cx) && cx.session.sender.is_trusted() {
         return change(cx, reply, forget);
     }
-    check_permission(cx, &definition, KeyFlags::DELETE)?;
+    let permissions = Permissions::of(cx);
+    permissions.check_change(&definition)?;
     let (call, words) = (call_of(cx, &definition)?, OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]));
     let question = Question { call, definition, words };
     if cx.mode == Mode::Transaction {
@@ -192,7 +201,7 @@ fn drop_index(
     // The keys first, so that the command can be repeated after a failure.
     cx.offload_ok(reply, move |server| {
         let keys = question.names(server, &question.begin(server)?)?;
-        let running = question.call.begin(&server.data, 0)?;
+        let running = question.begin(server)?.without_deadlines();
         let host = running.host();
         let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
         let mut applier = applier.map_err(CommandError::because)?;
@@ -202,6 +211,7 @@ fn drop_index(
                 return Err(CommandError::new(refused.error));
             }
         }
+        let forget = |libraries: &mut Libraries| permissions.guard(libraries, &forget);
         server.scripting.functions.change(&server.data, &server.primary, forget)
     })
 }
@@ -235,11 +245,6 @@ fn add_alias(
         return Err(MISSING.error(b""));
     }
     Definition::check_name(&args[1]).map_err(command_error)?;
-    // The user needs permission for the index that loses the alias, too.
-    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
-    libraries
-        .find_index(&args[1])
-        .map_or(Ok(()), |old| check_permission(cx, old, KeyFlags::ACCESS))?;
     let (alias, name, may_move) =
         (args[1].to_vec(), args[2].to_vec(), cx.spec.name != "ft.aliasadd");
     change(cx, reply, move |libraries| {

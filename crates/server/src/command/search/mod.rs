@@ -6,12 +6,11 @@ pub(super) mod queries;
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_data::error::CommandError;
 use aryavarth_indexer::Definition;
 
 use crate::run::ServerContext;
-use crate::search::call::check_permission;
+use crate::search::permission::check_access;
 
 /// Clients recognize a missing index by the text, which differs from command to command.
 #[derive(Clone, Copy)]
@@ -46,6 +45,6 @@ fn find(
 ) -> Result<Arc<Definition>, CommandError> {
     let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
     let definition = libraries.find_index(name).ok_or_else(|| if_missing.error(name))?;
-    check_permission(cx, definition, KeyFlags::ACCESS)?;
+    check_access(cx, definition)?;
     Ok(Arc::clone(definition))
 }

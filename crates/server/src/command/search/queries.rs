@@ -67,7 +67,7 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
             (Kind::Search(listing), _) => write_search(listing, &found, reply),
             (Kind::Aggregate(_), None) => write_rows(found.total, &found.rows, reply),
             (Kind::Aggregate(_), Some(options)) => {
-                let cursor = (question.definition.id, options);
+                let cursor = (question.definition.scope(), options);
                 server.search.cursors.open(cursor, found, &server.data.memory, reply)?;
             }
         }
@@ -77,10 +77,10 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `FT.CURSOR READ index cursor [COUNT count]`, `FT.CURSOR DEL index cursor`
 fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let index = find(cx, &args[2], IfMissing::NoSuchIndex)?.id;
+    let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
     if args.is(1, "DEL") && args.len() == 4 {
-        return cx.offload_ok(reply, move |server| server.search.cursors.remove(index, id));
+        return cx.offload_ok(reply, move |server| server.search.cursors.remove(index.scope(), id));
     }
     let count = match args.len() {
         4 if args.is(1, "READ") => None,
@@ -90,7 +90,9 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         }
         _ => return Err(CommandError::Syntax),
     };
-    cx.offload(reply, move |server, reply| server.search.cursors.read(index, id, count, reply))
+    cx.offload(reply, move |server, reply| {
+        server.search.cursors.read(index.scope(), id, count, reply)
+    })
 }
 
 /// `FT.INFO index`

@@ -1,0 +1,202 @@
+//! One client's indexes and searches cannot take the memory, the cursors or the time of others.
+
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+
+/// Sends a command whose words are separated by spaces.
+fn ask(client: &mut Connection, line: &str) -> Reply {
+    client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+#[track_caller]
+fn run(client: &mut Connection, line: &str) {
+    let reply = ask(client, line);
+    assert!(!reply.has_error(), "{reply:?}");
+}
+
+#[track_caller]
+fn assert_error(reply: &Reply, text: &str) {
+    assert!(reply.has_error() && format!("{reply:?}").contains(text), "{reply:?}");
+}
+
+/// Sends the commands in one pipeline.
+fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
+    let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
+    let replies = client.exchange(lines.concat().as_bytes(), lines.len());
+    assert!(!replies.iter().any(Reply::has_error));
+}
+
+/// A number in the line of `INFO search` for the first index.
+fn status(client: &mut Connection, name: &str) -> usize {
+    let Reply::Bulk(info) = ask(client, "INFO search") else { panic!("no text") };
+    let info = String::from_utf8(info).unwrap();
+    let (_, rest) = info.split_once(&format!(",{name}=")).unwrap();
+    rest.split([',', '\r']).next().unwrap().parse().unwrap()
+}
+
+/// Whether all vectors of the index `i` are in its graph.
+fn is_linked(client: &mut Connection) -> bool {
+    format!("{:?}", ask(client, "FT.INFO i")).contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
+}
+
+/// Makes writes with ever new vectors of 64 bytes.
+fn vector_writes() -> impl FnMut(usize) -> String {
+    let mut rng = fastrand::Rng::with_seed(1);
+    move |key| format!("HSET {key} v {}", (0..64).map(|_| rng.alphanumeric()).collect::<String>())
+}
+
+#[test]
+fn replaced_vectors_do_not_double_the_memory() {
+    let server = TestServer::new().start();
+    let (client, mut vector_write) = (&mut server.client(), vector_writes());
+    run(
+        client,
+        "FT.CREATE i SCHEMA v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
+    );
+    write(client, (0..1700).map(&mut vector_write));
+    eventually("the graph is incomplete", || is_linked(client));
+    let before = status(client, "memory");
+    write(client, (0..1700).map(&mut vector_write));
+    run(client, "FT.INFO i");
+    assert!(status(client, "memory") < before * 11 / 10);
+}
+
+#[test]
+fn a_restart_uses_the_saved_graph() {
+    let mut server = TestServer::new().start();
+    let client = &mut server.client();
+    write(client, (0..1200).map(vector_writes()));
+    run(
+        client,
+        "FT.CREATE i SCHEMA flat VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 \
+                 v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
+    );
+    eventually("the graph is incomplete", || is_linked(client));
+    client.send(&["SHUTDOWN"]).unwrap();
+    eventually("the server does not end", || !server.is_running());
+    let server = server.start();
+    assert!(is_linked(&mut server.client()));
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn writers_wait_for_an_index_that_is_behind() {
+    let server = TestServer::new().set("durability", "os").start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    run(client, "FT.INFO i");
+    let text: Vec<String> = (0..200).map(|word| format!("w{word}")).collect();
+    for first in (0..16_000).step_by(100) {
+        write(client, (first..first + 100).map(|key| format!("HSET {key} t {}", text.join(","))));
+        assert!(status(client, "pending") < 8000);
+    }
+}
+
+#[test]
+fn a_search_without_a_timeout_ends_if_others_wait_for_it() {
+    let server = TestServer::new().start();
+    let (slow, other) = (&mut server.client(), &mut server.client());
+    run(slow, "FT.CREATE i SCHEMA t TEXT");
+    let words = |form: &str| {
+        (0..30_000).map(|it| form.replace('N', &it.to_string())).collect::<Vec<_>>().join("|")
+    };
+    run(slow, &format!("HSET many t {}", words("wN")));
+    run(slow, "FT.INFO i");
+    run(slow, "CONFIG SET search-timeout 200");
+    // It compares each pattern with each word.
+    let endless = ["FT.SEARCH", "i", &words("*Nx*"), "DIALECT", "2", "TIMEOUT", "0"];
+
+    slow.send_all(&[vec!["MULTI"], endless.to_vec(), vec!["EXEC"]]).unwrap();
+    assert_error(&(0..3).map(|_| slow.reply().unwrap()).last().unwrap(), "Timeout");
+
+    slow.send(&endless).unwrap();
+    std::thread::scope(|scope| {
+        let reply = scope.spawn(|| slow.reply().unwrap());
+        while !reply.is_finished() {
+            run(other, "HINCRBY few t 1");
+            run(other, "FT.SEARCH i 1 TIMEOUT 60000");
+        }
+        assert_error(&reply.join().unwrap(), "Timeout");
+    });
+}
+
+#[test]
+fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    run(client, &format!("HSET a t {}{}z", "x,".repeat(2000), "y,".repeat(2000)));
+    run(client, "FT.INFO i");
+    run(client, "CONFIG SET search-timeout 200");
+    let words = "x ".repeat(1000) + "z";
+    let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
+
+    // With 200 ms for each, the reply would not arrive in time.
+    let transaction =
+        [vec![vec!["MULTI"]], vec![endless.clone(); 400], vec![vec!["EXEC"]]].concat();
+    client.send_all(&transaction).unwrap();
+    assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
+
+    let errors = ask(client, "INFO errorstats");
+    let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();
+    clients.iter_mut().for_each(|it| it.send(&endless).unwrap());
+    eventually("no search ends", || ask(client, "INFO errorstats") != errors);
+    run(client, "FT.CREATE j SCHEMA t TAG");
+}
+
+#[test]
+fn the_largest_index_makes_room_for_a_small_one() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE large PREFIX 1 large: SCHEMA t TAG");
+    write(client, (0..1000).map(|key| format!("HSET large:{key} t {key}")));
+    run(client, "FT.INFO large");
+    let limit = status(client, "memory") + 1000;
+    run(client, &format!("CONFIG SET search-max-memory {limit}"));
+    run(client, "FT.CREATE small PREFIX 1 small: SCHEMA t TAG");
+    run(client, "FT.INFO small");
+    write(client, (0..100).map(|key| format!("HSET small:{key} t {key}")));
+    assert_eq!(ask(client, "FT.SEARCH small * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(100)]));
+    eventually("the limit stays exceeded", || status(client, "too_large") == 1);
+    assert_error(&ask(client, "FT.SEARCH large *"), "OOM");
+}
+
+#[test]
+fn a_new_index_displaces_no_other() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    write(client, (0..4000).map(|key| format!("HSET {}:{key} t {key}", u8::from(key < 1000))));
+    run(client, "FT.CREATE old PREFIX 1 1: SCHEMA t TAG");
+    run(client, "FT.INFO old");
+    let limit = status(client, "memory") * 11 / 10;
+    run(client, &format!("CONFIG SET search-max-memory {limit}"));
+    // It stays within its share.
+    run(client, "FT.CREATE recent PREFIX 2 0:10 0:11 SCHEMA t TAG");
+    assert_error(&ask(client, "FT.SEARCH recent *"), "OOM");
+    run(client, "FT.SEARCH old *");
+}
+
+#[test]
+fn each_index_has_its_own_cursors() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    let lines =
+        ["HSET a n 1", "HSET b n 2", "FT.CREATE i SCHEMA n TAG", "FT.CREATE j SCHEMA n TAG"];
+    lines.iter().for_each(|line| run(client, line));
+    (0..128).for_each(|_| run(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"));
+    assert_error(&ask(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"), "too many open cursors");
+    let Reply::Array(first) = ask(client, "FT.AGGREGATE j * WITHCURSOR COUNT 1") else { panic!() };
+    let Reply::Integer(cursor) = first[1] else { panic!("{first:?}") };
+    run(client, "FT.ALTER j SCHEMA ADD m TAG");
+    run(client, &format!("FT.CURSOR READ j {cursor}"));
+}
+
+#[test]
+fn indexing_does_not_copy_huge_fields() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCORE_FIELD huge SCHEMA n TAG");
+    assert!(!client.call(&[b"HSET", b"a", b"n", b"1", b"huge", &vec![b'1'; 65 << 20]]).has_error());
+    assert!(format!("{:?}", ask(client, "FT.INFO i")).contains("the key is too large"));
+    run(client, "HDEL a huge");
+    assert_eq!(ask(client, "FT.SEARCH i * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
+}
