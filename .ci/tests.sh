@@ -148,29 +148,29 @@ interleavings() {
 }
 
 exhaustive_crashes() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine crash --include-ignored
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated crash:: --include-ignored
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built cli command_line survives_kill_9
 }
 
 # Only tests without threads, on the simulated disk: their result does not depend on time.
 exhaustive_corruption() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine corruption
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine replicated
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated corruption::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated replicated::
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine aryavarth random_steps
 }
 
 exhaustive_ordered() {
     # The same promises for an ordered keyspace. Keys of KVS1 always come into the default one.
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine crash --skip kvs1
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine crash --ignored writes_
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine corruption
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine faults --include-ignored
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated crash:: --skip kvs1
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated --ignored crash::writes_ crash::blind_writes_
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated corruption::
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated faults:: --include-ignored
 }
 
 exhaustive_compressed() {
     # The same promises when compaction compresses values.
-    ARYAVARTH_COMPRESSION=always must_test run_built engine crash --include-ignored --skip writes_
-    ARYAVARTH_COMPRESSION=always must_test run_built engine faults --include-ignored
+    ARYAVARTH_COMPRESSION=always must_test run_built engine simulated crash:: --include-ignored --skip writes_
+    ARYAVARTH_COMPRESSION=always must_test run_built engine simulated faults:: --include-ignored
 }
 
 exhaustive_faults() {

@@ -1,4 +1,4 @@
-//! The store as applications use it. Tests that need a process or a long time of their own are programs beside this one.
+//! The store as applications use it.
 #![allow(missing_docs, reason = "the names say what is tested")]
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
@@ -11,12 +11,15 @@ mod compression;
 mod concurrency;
 mod conditions;
 mod decoders;
+mod deleted_files;
 mod durable_commit;
 mod expired_stays_expired;
 mod fixtures;
 mod keyspaces;
+mod kill;
 mod links;
 mod memory_budget;
+mod model;
 mod ordered;
 mod panics;
 mod read_only;

@@ -1,7 +1,5 @@
-//! The memory of the index after a store was opened. In a file of its own, as the threads of other
+//! The memory of the index after a store was opened. The threads of other
 //! tests could delay the freeing of old nodes.
-
-#![allow(clippy::unwrap_used, reason = "this is a test, its helper too")]
 
 use std::sync::Arc;
 
@@ -16,6 +14,7 @@ fn open(disk: &SimDisk) -> KvStore {
 /// Each change of an ordered index replaces nodes of nearly a kilobyte together.
 #[test]
 fn old_nodes_are_freed_while_many_removes_are_replayed() {
+    let _alone = crate::alone();
     let disk = SimDisk::new();
     let store = open(&disk);
     let events = store.keyspace("events", Keyspace::ordered()).unwrap();

@@ -9,9 +9,9 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, KvStore};
 
+use super::every_call::EveryCall;
 use crate::common::model::{Contents, History, Step};
 use crate::common::{STORE, options};
-use crate::every_call::EveryCall;
 
 /// The old logs, in every spelling; a crash has cut the last one's last line.
 const LOGS: [(&str, &str); 3] = [

@@ -4,12 +4,12 @@
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 
+use super::every_call::EveryCall;
+use super::{history, new_disk};
 use crate::common::model::Step;
 use crate::common::observe;
 use crate::common::run::reopen;
 use crate::common::workloads::{Script, key, value};
-use crate::every_call::EveryCall;
-use crate::{history, new_disk};
 
 /// Bytes of the disk.
 const CAPACITY: u64 = 80 << 10;

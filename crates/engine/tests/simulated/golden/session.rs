@@ -29,7 +29,7 @@ use aryavarth::{
     UnixMillis, VerifyReport, WriteBatch,
 };
 
-use crate::{replicated, show};
+use super::{replicated, show};
 
 /// How a script writes the empty value.
 const EMPTY: &str = "\"\"";

@@ -9,8 +9,6 @@
 //! - The same workload makes the same disk calls in the same order, so that a call has a number.
 //! - The model never asks the store: what it allows follows from the steps alone.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 pub mod model;
 pub mod observe;
 pub mod run;

@@ -11,9 +11,6 @@
 //! simulated disk, where time stands still until an operation moves it and a process can be killed
 //! for nothing; some are on the real one.
 
-// The tests make and copy directories of the real machine.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
 mod harness;
 mod operation;
 mod reference;

@@ -4,7 +4,7 @@
 use std::ops::Deref;
 use std::path::Path;
 
-use aryavarth::{BackupReport, Compacted, Error, Keyspace, Options, Result, Stats, VerifyReport};
+use aryavarth::{BackupReport, Compacted, Keyspace, Options, Result, Stats, VerifyReport};
 
 /// A store whose keys are in the keyspace under test. Otherwise as the original.
 #[derive(Clone, Debug)]
@@ -70,10 +70,6 @@ impl KvStore {
 
     pub fn stats(&self) -> Stats {
         self.whole.stats()
-    }
-
-    pub fn skipped_corruption(&self) -> &[Error] {
-        self.whole.skipped_corruption()
     }
 
     pub fn close(self) -> Result<()> {

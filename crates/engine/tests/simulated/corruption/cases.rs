@@ -5,9 +5,9 @@ use std::path::Path;
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{Durability, Error};
 
+use super::subject::{Place, Rest, Subject, Tail};
 use crate::common::run::reopen;
 use crate::common::{Context, KvStore, STORE, folder, is_exhaustive};
-use crate::subject::{Place, Rest, Subject, Tail};
 
 fn place(path: &Path, start: u64, end: u64) -> Place {
     Place { path: path.to_owned(), bytes: start..end }

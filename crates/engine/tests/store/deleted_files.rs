@@ -1,7 +1,5 @@
 //! Files that somebody deletes under an open store: it stops to acknowledge writes, as they would be lost.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -2,8 +2,8 @@
 
 use aryavarth::{Error, Keyspace, KvStore, Snapshot, UnixMillis};
 
-use crate::operation::KEYSPACES;
-use crate::reference::Reference;
+use super::operation::KEYSPACES;
+use super::reference::Reference;
 
 /// Snapshots that exist at the same time.
 const MOST: usize = 3;

@@ -12,8 +12,8 @@ use aryavarth::{
     Term, WriteBatch,
 };
 
-use crate::session::number;
-use crate::show::text;
+use super::session::number;
+use super::show::text;
 
 fn entry_id(word: &str) -> EntryId {
     let (term, index) = word.split_once('.').expect("TERM.INDEX");

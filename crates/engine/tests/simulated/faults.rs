@@ -7,18 +7,9 @@
 //!          fenced ─▶ what is read is right throughout ─▶ reopened, after a power cut too: as allowed
 //! ```
 
-#![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
-
-mod common;
-#[path = "faults/copies.rs"]
 mod copies;
-#[path = "faults/each_call.rs"]
 mod each_call;
-#[path = "faults/emptied.rs"]
 mod emptied;
-#[path = "faults/full_disk.rs"]
 mod full_disk;
-#[path = "faults/passing.rs"]
 mod passing;
-#[path = "faults/reads.rs"]
 mod reads;

@@ -14,9 +14,6 @@
 //! `session.rs`. `UPDATE=1 cargo test` writes what is printed now into the scripts: review the
 //! difference, for these bytes are the format that stores out there have.
 
-// The scripts are files of the real machine.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
 mod replicated;
 mod session;
 mod show;

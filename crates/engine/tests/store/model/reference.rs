@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aryavarth::{Entry, Sequence, UnixMillis, ValueTag};
 
-use crate::operation::KEYSPACES;
+use super::operation::KEYSPACES;
 
 /// What a store has to answer.
 #[derive(Clone, Debug, Default)]

@@ -4,18 +4,10 @@
 //! The longest workloads are ignored by `cargo test`. `.ci/run full` includes them. More crashes of each are tried with
 //! `ARYAVARTH_EXHAUSTIVE=1`.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
-
-mod common;
-#[path = "crash/every_call.rs"]
 mod every_call;
-#[path = "crash/full_disk.rs"]
 mod full_disk;
-#[path = "crash/keyspaces.rs"]
 mod keyspaces;
-#[path = "crash/kvs1.rs"]
 mod kvs1;
-#[path = "crash/meddle.rs"]
 mod meddle;
 
 use std::time::Duration;
@@ -24,8 +16,8 @@ use aryavarth::Durability;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 
-use common::model::{Contents, History, Step};
-use common::workloads;
+use crate::common::model::{Contents, History, Step};
+use crate::common::workloads;
 use every_call::EveryCall;
 
 fn new_disk() -> SimDisk {
@@ -86,14 +78,14 @@ fn values_with_another_deadline_left_to_the_system() {
 
 #[test]
 fn blind_writes_of_colliding_keys() {
-    common::IS_COLD.set(true);
+    crate::common::IS_COLD.set(true);
     EveryCall::new(&history(workloads::collisions()), Durability::Always, new_disk).run();
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn blind_writes_in_other_workloads() {
-    common::IS_COLD.set(true);
+    crate::common::IS_COLD.set(true);
     for steps in [workloads::maintenance(), workloads::deadlines(), workloads::long(40, 1)] {
         EveryCall::new(&history(steps), Durability::Os, new_disk).run();
     }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Keyspace, KvStore, Result, WriteBatch};
 
+use super::every_call::{changes_disk, plans};
+use super::new_disk;
 use crate::common::{Context, STORE, observe, options};
-use crate::every_call::{changes_disk, plans};
-use crate::new_disk;
 
 /// The keys with their values, by keyspace. Has no empty keyspaces.
 type Contents = BTreeMap<String, BTreeMap<String, String>>;

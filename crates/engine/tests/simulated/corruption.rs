@@ -14,10 +14,5 @@
 //! the space behind it, no more; see `corruption_of_a_killed_store`. Corruption of many bytes that reaches
 //! into the last commit destroys the proof with what it would have proven, and takes back both.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
-
-#[path = "corruption/cases.rs"]
 mod cases;
-mod common;
-#[path = "corruption/subject.rs"]
 mod subject;

@@ -1,6 +1,4 @@
-//! A store in a process that has as many files open as it may. In a file of its own, as the limit is that of all threads.
-
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+//! A store in a process that has as many files open as it may. The limit is that of all threads.
 
 use std::fs::File;
 
@@ -10,6 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Whatever takes the last one, a segment or the sync of its directory.
 #[test]
 fn a_store_goes_on_once_there_are_descriptors_again() {
+    let _alone = crate::alone();
     let limit = Rlimit { current: Some(100), ..getrlimit(Resource::Nofile) };
     setrlimit(Resource::Nofile, limit).unwrap();
     let scratch = tempfile::tempdir().unwrap();

@@ -11,11 +11,11 @@ use aryavarth::{
     Result, SetOptions, SetOutcome, UnixMillis, WriteBatch,
 };
 
-use crate::operation::{
+use super::operation::{
     Condition, Expiry, Guess, KEYSPACES, Key, Operation, PREFIXES, Part, Value,
 };
-use crate::reference::Reference;
-use crate::snapshots::Snapshots;
+use super::reference::Reference;
+use super::snapshots::Snapshots;
 
 /// How the store of a run is opened.
 #[derive(Clone, Copy, Debug)]

@@ -2,22 +2,17 @@
 //! applied is not seen; what was truncated never comes back. Proven on the simulated disk by trying
 //! every crash there is.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
-
-mod common;
-#[path = "replicated/crash.rs"]
-mod crash;
-#[path = "replicated/model.rs"]
+mod crashes;
 mod model;
 
 use std::sync::Arc;
 
+use crate::common::STORE;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{
     Durability, EntryId, EntryIndex, Error, KvStore, LoggedPayload, NewEntry, Options, Payload,
     ReplicatedLog, ShardId, Term, WriteBatch,
 };
-use common::STORE;
 
 fn open(disk: &SimDisk) -> KvStore {
     KvStore::open_with(STORE, Options::tiny().disk(Arc::new(disk.clone()))).unwrap()

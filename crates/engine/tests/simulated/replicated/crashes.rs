@@ -12,8 +12,8 @@ use aryavarth::{
     ShardId, WriteBatch,
 };
 
+use super::model::{Logs, Map, Step, workload};
 use crate::common::{Context, STORE, is_exhaustive, observe, options};
-use crate::model::{Logs, Map, Step, workload};
 
 const SHARDS: [u16; 2] = [1, 2];
 

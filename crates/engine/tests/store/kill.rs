@@ -11,9 +11,6 @@
 //! keeps of a dead process is all that it wrote, so this holds for every durability; what only a
 //! power cut takes is the matter of the simulated disk.
 
-// The child prints what was acknowledged; the parent starts it.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::print_stdout)]
-
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -141,7 +138,7 @@ type Acknowledged = [u64; THREADS];
 fn start(directory: &Path, [durability, keyspace]: [&str; 2], done: &Acknowledged) -> Child {
     let starts: Vec<_> = done.iter().map(u64::to_string).collect();
     Command::new(std::env::current_exe().unwrap())
-        .args(["child", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
+        .args(["kill::child", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
         .env(DIRECTORY, directory)
         .env(DURABILITY, durability)
         .env(KEYSPACE, keyspace)
