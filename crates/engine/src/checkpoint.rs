@@ -16,11 +16,10 @@
 //!  +------------------------------------------------------------------------------------+
 //! ```
 //!
-//! Version 2 has the tables of the other keyspaces. It is used if the manifest lists keyspaces. The
-//! default keyspace is in this list too, without tables, if it was cleared. An ordered keyspace has
-//! no tables: the [`leaves`] of its tree follow. Version 3 also counts the ranges of keys that were
-//! removed before: as `removed` of a keyspace with the number 65 536, which has no tables. Version 4
-//! has [`displaced`] entries. They follow the number 65 537, whose `removed` is their length in bytes.
+//! The first tables are those of the default keyspace. It is also in the list of keyspaces, without
+//! tables, if it was cleared. An ordered keyspace has no tables: the [`leaves`] of its tree follow.
+//! Two optional blocks end the list. In number 65 536, `removed` counts the ranges of keys that were
+//! removed before. In number 65 537, it is the length in bytes of the [`displaced`] entries that follow.
 //!
 //! Flags: 1, the whole segment is read when the store is opened; 2, it may contain `Deadline`
 //! records; 4, such records may refer to values in it.

@@ -11,7 +11,7 @@
 //! # Invariants
 //! - Only segments of survivors have a dictionary. It precedes all other records, so it remains
 //!   when a torn tail or a full disk truncates the segment.
-//! - The manifest has its version for compressed values before such a segment is created.
+//! - The manifest has its flag for compression before such a segment is created.
 //! - The checksum of a record covers the compressed bytes, and is checked before zstd reads them.
 
 #[cfg_attr(feature = "zstd", path = "compression/zstd.rs")]

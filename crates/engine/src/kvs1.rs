@@ -253,7 +253,6 @@ mod tests {
     use crate::disk::OsDisk;
     use crate::ids::{Sequence, UnixMillis};
     use crate::keyspaces::catalog::Catalog;
-    use crate::manifest::Records;
     use crate::names::Layout;
 
     struct Store {
@@ -289,7 +288,7 @@ mod tests {
         /// With a manifest that has this origin and this next segment.
         fn numbers(&self, manifest: Option<(Origin, u64)>) -> Vec<u64> {
             let manifest = manifest.map(|(origin, next)| Manifest {
-                records: Records::Plain,
+                has_compression: false,
                 store: 1,
                 hash_seed: 1,
                 next_segment: SegmentId(next),

@@ -5,13 +5,13 @@
 //!  0       8         12      16         24          32             40         48       49          56
 //!  +-------+---------+-------+----------+-----------+--------------+----------+--------+-----------+
 //!  | magic | version | count | store id | hash seed | next segment | next     | origin | deviation |
-//!  |       |  u32    |  u32  |   u64    |   u64     |     u64      | sequence |   u8   |    i56    |
+//!  |       | + flags |  u32  |   u64    |   u64     |     u64      | sequence |   u8   |    i56    |
 //!  +-------+---------+-------+----------+-----------+--------------+----------+--------+-----------+
 //!  | clock u64                                                                                     |
 //!  +-----------------------------------------------------------------------------------------------+
 //!  | count times: id u64 | synced u64 | born u64 | role u8 | state u8 | zeros, 6 bytes              |
 //!  +-----------------------------------------------------------------------------------------------+
-//!  | the list of keyspaces (from version 3 on)                                                     |
+//!  | the list of keyspaces, and removed ranges                                                     |
 //!  +-----------------------------------------------------------------------------------------------+
 //!  | crc u32 of all before it                                                                      |
 //!  +-----------------------------------------------------------------------------------------------+
@@ -20,10 +20,7 @@
 //! `clock` is the expiry clock in milliseconds since 1970. `deviation` is how many milliseconds it
 //! was ahead of the wall clock.
 //!
-//! `version` is 1, or 2 if the log may have `Deadline` records, or 3 if there are keyspaces, or 4 if
-//! the log may have values with tags, or 5 if ranges of keys were removed, or 6 if the log may have
-//! values with the tags 7 and 15, or 7 if it may have compressed values. Each of them includes the ones
-//! before.
+//! `version` and `flags` are a u16 each. The only flag is 1: the log may have compressed values.
 //!
 //! The manifest is replaced atomically: the new one is written under another name, synced and
 //! renamed, and the directory is synced. So the file is always either the old list or the new one.
@@ -41,16 +38,14 @@ use std::path::Path;
 use crate::clock::ClockRecord;
 use crate::disk::{Disk, Failed, read_file, try_to_replace};
 use crate::error::{Error, Result};
-use crate::ids::{SegmentId, Sequence, UnixMillis, ValueTag};
+use crate::ids::{SegmentId, Sequence, UnixMillis};
 use crate::keyspaces::catalog::Catalog;
-use crate::names::{
-    COMPRESSION_VERSION, DEADLINES_VERSION, ESCAPE_TAGS_VERSION, FORMAT_VERSION, KEYSPACES_VERSION,
-    MANIFEST_MAGIC, Names, RANGES_VERSION, TAGS_VERSION,
-};
+use crate::names::{COMPRESSED_MANIFEST_VERSION, MANIFEST_MAGIC, MANIFEST_VERSION, Names};
 
 const HEADER_LENGTH: usize = 64;
 const ENTRY_LENGTH: usize = 32;
 const CHECKSUM_LENGTH: usize = 4;
+const HAS_COMPRESSION: u16 = 1;
 
 /// What a segment contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,47 +88,10 @@ pub struct SegmentEntry {
     pub state: State,
 }
 
-/// The kinds of records that may be in the log. Each includes the ones before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Records {
-    /// Those that all releases can read.
-    Plain,
-    /// Also [`Deadline`](crate::record::Kind::Deadline) records.
-    WithDeadlines,
-    /// Also values with [tags](crate::ValueTag).
-    WithTags,
-    /// Also the tags 7 and 15, which the server gives to values of module types.
-    WithEscapeTags,
-    /// Also [compressed](crate::compression) values.
-    WithCompression,
-}
-
-impl Records {
-    /// The first kind that includes values with this tag.
-    #[inline]
-    pub fn with(tag: ValueTag) -> Records {
-        match tag.number() {
-            0 => Records::Plain,
-            7 | 15 => Records::WithEscapeTags,
-            _ => Records::WithTags,
-        }
-    }
-
-    fn version(self) -> u32 {
-        match self {
-            Records::Plain => FORMAT_VERSION,
-            Records::WithDeadlines => DEADLINES_VERSION,
-            Records::WithTags => TAGS_VERSION,
-            Records::WithEscapeTags => ESCAPE_TAGS_VERSION,
-            Records::WithCompression => COMPRESSION_VERSION,
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// At least [`Records::WithDeadlines`] if there are keyspaces.
-    pub records: Records,
+    /// Whether the log may have [compressed](crate::compression) values.
+    pub has_compression: bool,
     /// Identifies the store, to detect files of another store.
     pub store: u64,
     /// Seed of the key hash.
@@ -153,13 +111,9 @@ impl Manifest {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_LENGTH + self.segments.len() * ENTRY_LENGTH + 4);
         out.extend_from_slice(&MANIFEST_MAGIC);
-        let needed = match self.keyspaces.removals() {
-            0 if self.keyspaces.is_empty() => FORMAT_VERSION,
-            0 => KEYSPACES_VERSION,
-            _ => RANGES_VERSION,
-        };
-        let version = self.records.version().max(needed);
-        out.extend_from_slice(&version.to_le_bytes());
+        let flags = if self.has_compression { HAS_COMPRESSION } else { 0 };
+        out.extend_from_slice(&MANIFEST_VERSION.to_le_bytes());
+        out.extend_from_slice(&flags.to_le_bytes());
         out.extend_from_slice(&(self.segments.len() as u32).to_le_bytes());
         for field in [
             self.store,
@@ -177,9 +131,7 @@ impl Manifest {
             out.extend_from_slice(&segment.born.0.to_le_bytes());
             out.extend_from_slice(&[segment.role as u8, segment.state as u8, 0, 0, 0, 0, 0, 0]);
         }
-        if version >= KEYSPACES_VERSION {
-            self.keyspaces.encode(&mut out, version >= RANGES_VERSION);
-        }
+        self.keyspaces.encode(&mut out);
         let checksum = crc32c::crc32c(&out);
         out.extend_from_slice(&checksum.to_le_bytes());
         out
@@ -200,27 +152,21 @@ impl Manifest {
         if crc32c::crc32c(&bytes[..body]).to_le_bytes() != bytes[body..] {
             return corrupt(body, "the manifest's checksum does not match");
         }
-        let (version, count) = (field(8) as u32, (field(8) >> 32) as usize);
-        let records = match version {
-            ..=FORMAT_VERSION => Records::Plain,
-            DEADLINES_VERSION | KEYSPACES_VERSION => Records::WithDeadlines,
-            TAGS_VERSION | RANGES_VERSION => Records::WithTags,
-            ESCAPE_TAGS_VERSION => Records::WithEscapeTags,
-            COMPRESSION_VERSION => Records::WithCompression,
-            _ => return Err(Error::NewerFormat { path: path.to_owned(), version }),
+        let version = u16::from_le_bytes([bytes[8], bytes[9]]);
+        if version > MANIFEST_VERSION {
+            return Err(Error::NewerFormat { path: path.to_owned(), version: version.into() });
+        }
+        let has_compression = match u16::from_le_bytes([bytes[10], bytes[11]]) {
+            0 => version == COMPRESSED_MANIFEST_VERSION,
+            HAS_COMPRESSION => true,
+            _ => return corrupt(10, "the manifest's flags are not known"),
         };
+        let count = (field(8) >> 32) as usize;
         let segments_end = HEADER_LENGTH + count * ENTRY_LENGTH;
-        let has_keyspaces = version >= KEYSPACES_VERSION;
-        let is_long_enough =
-            if has_keyspaces { segments_end <= body } else { segments_end == body };
-        if !is_long_enough {
+        if segments_end > body {
             return corrupt(12, "the manifest's length does not match its count of segments");
         }
-        let keyspaces = match has_keyspaces {
-            true => Catalog::decode(&bytes[segments_end..body], version >= RANGES_VERSION),
-            false => Ok(Catalog::default()),
-        };
-        let keyspaces = match keyspaces {
+        let keyspaces = match Catalog::decode(&bytes[segments_end..body]) {
             Ok(keyspaces) => keyspaces,
             Err(detail) => return corrupt(segments_end, detail),
         };
@@ -247,7 +193,7 @@ impl Manifest {
             return corrupt(32, "the manifest's numbers contradict each other");
         }
         Ok(Manifest {
-            records,
+            has_compression,
             store: field(16),
             hash_seed: field(24),
             next_segment: SegmentId(field(32)),
@@ -303,7 +249,7 @@ mod tests {
             state,
         };
         Manifest {
-            records: Records::Plain,
+            has_compression: false,
             store: 11,
             hash_seed: 12,
             next_segment: SegmentId(4),
@@ -330,7 +276,7 @@ mod tests {
             state: State::Open,
         };
         let manifest = Manifest {
-            records: Records::Plain,
+            has_compression: false,
             store: 1,
             hash_seed: 2,
             next_segment: SegmentId(2),
@@ -349,46 +295,25 @@ mod tests {
 
     #[test]
     fn what_is_encoded_is_decoded() {
-        for (manifest, version) in [
-            (sample(), 1),
-            (Manifest { records: Records::WithDeadlines, ..sample() }, 2),
-            (with_keyspace(), 3),
-            (Manifest { records: Records::WithTags, ..sample() }, 4),
-            (Manifest { records: Records::WithTags, ..with_keyspace() }, 4),
-            (with_removed_range(), 5),
-            (Manifest { records: Records::WithEscapeTags, ..sample() }, 6),
-            (Manifest { records: Records::WithEscapeTags, ..with_removed_range() }, 6),
-            (Manifest { records: Records::WithCompression, ..sample() }, 7),
-        ] {
-            assert_eq!(manifest.encode()[8], version);
+        let compressed = Manifest { has_compression: true, ..sample() };
+        for manifest in [sample(), with_keyspace(), with_removed_range(), compressed] {
+            assert_eq!(manifest.encode()[8..12], [8, 0, manifest.has_compression.into(), 0]);
             assert_eq!(Manifest::decode(&manifest.encode(), Path::new("m")).unwrap(), manifest);
         }
     }
 
     fn with_keyspace() -> Manifest {
-        let mut manifest = Manifest { records: Records::WithDeadlines, ..sample() };
+        let mut manifest = sample();
         let (kind, number) = (KeyspaceKind::Hashed, Some(KeyspaceNumber(1)));
         manifest.keyspaces.create("events", kind, number, Sequence(7)).unwrap();
         manifest
     }
 
     fn with_removed_range() -> Manifest {
-        let mut manifest = Manifest { records: Records::WithTags, ..with_keyspace() };
+        let mut manifest = with_keyspace();
         let span = Span { start: b"a".to_vec(), end: Some(b"b".to_vec()) };
         manifest.keyspaces.remove_range(KeyspaceNumber(1), &span, Sequence(8));
         manifest
-    }
-
-    /// Older releases refuse newer versions in the same way.
-    #[test]
-    fn a_newer_version_is_refused_by_its_number() {
-        let mut bytes = sample().encode();
-        bytes[8] = 8;
-        let body = bytes.len() - CHECKSUM_LENGTH;
-        let checksum = crc32c::crc32c(&bytes[..body]);
-        bytes[body..].copy_from_slice(&checksum.to_le_bytes());
-        let refused = Manifest::decode(&bytes, Path::new("m"));
-        assert!(matches!(refused, Err(Error::NewerFormat { version: 8, .. })), "{refused:?}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::ids::SegmentId;
 
 /// The folder of a store's files, inside the store's directory.
 pub const SEGMENTS: &str = "segments";
-/// The same folder in stores of early builds.
+/// The same folder in KVS1 stores, also after their conversion.
 const LOGS: &str = "logs";
 /// The list of the store's segments.
 const MANIFEST: &str = "manifest";
@@ -33,29 +33,14 @@ pub const MANIFEST_MAGIC: [u8; 8] = *b"ARYAMAN\0";
 pub const CHECKPOINT_MAGIC: [u8; 8] = *b"ARYACKP\0";
 /// First bytes of a section index. The last one is its version; files of other versions are rebuilt.
 pub const SECTION_INDEX_MAGIC: [u8; 8] = *b"ARYAIDX\x01";
-/// Format version of segments, manifests and checkpoints.
-pub const FORMAT_VERSION: u32 = 1;
-/// Version of a checkpoint with several keyspaces.
-pub const CHECKPOINT_KEYSPACES_VERSION: u32 = 2;
-/// Version of a checkpoint that counts the removed ranges.
-pub const CHECKPOINT_RANGES_VERSION: u32 = 3;
-/// Version of a checkpoint with displaced entries.
-pub const CHECKPOINT_DISPLACED_VERSION: u32 = 4;
-/// Version of a manifest whose log may contain `Deadline` records. Older releases read the manifest
-/// first and refuse the store by this number. Otherwise they would report corruption.
-pub const DEADLINES_VERSION: u32 = 2;
-/// Version of a manifest that lists keyspaces. Its log may also contain `Deadline` records.
-pub const KEYSPACES_VERSION: u32 = 3;
-/// Version of a manifest whose log may contain values with tags. It also has a list of keyspaces,
-/// which may be empty.
-pub const TAGS_VERSION: u32 = 4;
-/// Version of a manifest that lists removed ranges. Its log may also contain values with tags.
-pub const RANGES_VERSION: u32 = 5;
-/// Version of a manifest whose log may contain values with the tags 7 and 15. Older servers would
-/// remove the elements of such values. It also has a list of removed ranges, which may be empty.
-pub const ESCAPE_TAGS_VERSION: u32 = 6;
-/// Version of a manifest whose log may contain compressed values.
-pub const COMPRESSION_VERSION: u32 = 7;
+/// Format version of segments.
+pub const SEGMENT_VERSION: u32 = 1;
+/// Format version of checkpoints. Lower versions have the same layout.
+pub const CHECKPOINT_VERSION: u32 = 4;
+/// Format version of manifests. Lower versions have the same layout, and no flags.
+pub const MANIFEST_VERSION: u16 = 8;
+/// This version of the manifest implies the flag for compression.
+pub const COMPRESSED_MANIFEST_VERSION: u16 = 7;
 
 /// The names of a store's folder and segments. A store keeps its layout: the folder that contains
 /// its files determines it.
@@ -63,7 +48,7 @@ pub const COMPRESSION_VERSION: u32 = 7;
 pub enum Layout {
     /// `segments/0000000001.seg`: the layout of new stores and of all copies.
     Segments,
-    /// `logs/0000000001.log`: the layout of early builds. KVS1 logs are in the same folder.
+    /// `logs/0000000001.log`: the layout of KVS1 stores, which they keep after their conversion.
     Logs,
 }
 
@@ -196,11 +181,11 @@ pub fn temporary(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a copy of a store, complete or not, may contain a file with this name. Copies of early
-/// builds have the names of [`Layout::Logs`].
+/// Whether a copy of a store, complete or not, may contain a file with this name.
 pub fn is_of_copy(name: &str) -> bool {
-    let is_of = |layout: Layout| layout.number(name).is_some() || layout.is_temporary(name);
-    matches!(name, MANIFEST | CHECKPOINT) || is_of(Layout::Segments) || is_of(Layout::Logs)
+    matches!(name, MANIFEST | CHECKPOINT)
+        || Layout::Segments.number(name).is_some()
+        || Layout::Segments.is_temporary(name)
 }
 
 /// Whether the last component of `path` is the name of a folder for the files of a store.
@@ -226,7 +211,8 @@ mod tests {
             assert_eq!((names.number(name), names.number(other)), (Some(12), None));
             let of_temporary = |name: &str| names.is_temporary(&format!("{name}.tmp"));
             assert!(of_temporary(name) && of_temporary("manifest") && !of_temporary(other));
-            assert!(is_of_copy(name) && is_of_copy(other) && !is_of_copy("notes.seg"));
+            assert!(!is_of_copy("notes.seg"));
+            assert_eq!(is_of_copy(name), layout == Layout::Segments);
             assert!(is_store_folder(names.folder()) && !is_store_folder(&path));
         }
     }

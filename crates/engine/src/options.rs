@@ -44,7 +44,7 @@ pub enum Maintenance {
 ///
 /// Only values of 64 bytes to 64 KiB in hashed keyspaces are compressed, and only if that saves space.
 /// Writes never compress. Reading a compressed value takes about 2 µs longer. After the first one,
-/// earlier releases and builds without the feature refuse the store.
+/// builds without the feature refuse the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub enum Compression {

@@ -12,7 +12,7 @@ use crate::index::{Displaced, Entry, HashSeed, Index, KeyHash, TableNumber};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::names::{CHECKPOINT_DISPLACED_VERSION, CHECKPOINT_MAGIC, Names};
+use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, Names};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 
@@ -68,7 +68,7 @@ impl Checkpoint {
             return Err(reader.corrupt(0, "this is not a checkpoint of this store"));
         }
         let version = u32_at(&header, 8);
-        if version > CHECKPOINT_DISPLACED_VERSION {
+        if version > CHECKPOINT_VERSION {
             return Err(Error::NewerFormat { path, version });
         }
         if u32_at(&header, 12) as usize != TableNumber::COUNT {

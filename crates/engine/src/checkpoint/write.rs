@@ -11,10 +11,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::index::{Index, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
-use crate::names::{
-    CHECKPOINT_DISPLACED_VERSION, CHECKPOINT_KEYSPACES_VERSION, CHECKPOINT_MAGIC,
-    CHECKPOINT_RANGES_VERSION, FORMAT_VERSION, temporary,
-};
+use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, temporary};
 use crate::throttle::Throttle;
 
 /// A background checkpoint writes at most this fraction of the compaction budget per second.
@@ -89,12 +86,7 @@ impl Checkpointer {
         let mut out = Writer::create(disk, &path, most)?;
         let mut header = Vec::with_capacity(HEADER_LENGTH);
         header.extend_from_slice(&CHECKPOINT_MAGIC);
-        let version = match &covered.keyspaces[..] {
-            _ if covered.removals > 0 => CHECKPOINT_RANGES_VERSION,
-            [(_, Sequence(0))] => FORMAT_VERSION,
-            _ => CHECKPOINT_KEYSPACES_VERSION,
-        };
-        header.extend_from_slice(&version.to_le_bytes());
+        header.extend_from_slice(&CHECKPOINT_VERSION.to_le_bytes());
         header.extend_from_slice(&(TableNumber::COUNT as u32).to_le_bytes());
         header.extend_from_slice(&segments.store.to_le_bytes());
         header.extend_from_slice(&next_sequence.0.to_le_bytes());
@@ -117,7 +109,7 @@ impl Checkpointer {
                     copy.into_iter().try_for_each(|copy| copy.write(&mut out, &mut throttle))?;
                 }
             }
-            if keyspace.number == KeyspaceNumber::DEFAULT && version != FORMAT_VERSION {
+            if keyspace.number == KeyspaceNumber::DEFAULT && *removed > Sequence(0) {
                 out.put_keyspace(KeyspaceNumber::DEFAULT.0.into(), 0, removed.0)?;
             }
         }
@@ -126,8 +118,6 @@ impl Checkpointer {
         }
         if !displaced.is_empty() {
             out.put_displaced(&displaced)?;
-            header[8..12].copy_from_slice(&CHECKPOINT_DISPLACED_VERSION.to_le_bytes());
-            out.replace_header(&header)?;
         }
         // The records must be durable before the checkpoint that refers to them.
         self.syncer.sync()?;

@@ -69,12 +69,6 @@ impl Writer {
         self.put(&crc32c::crc32c(entries).to_le_bytes())
     }
 
-    /// Overwrites the start of the file.
-    pub(super) fn replace_header(&mut self, header: &[u8]) -> Result<()> {
-        self.flush()?;
-        self.file.write_at(0, header).map_err(|e| Error::io("write", &self.path, e))
-    }
-
     pub(super) fn put_segments(&mut self, header: &[u8], segments: &[SegmentRecord]) -> Result<()> {
         let start = self.offset + self.buffer.len() as u64;
         let mut block = Vec::with_capacity(segments.len() * SEGMENT_LENGTH + TRAILER_LENGTH);

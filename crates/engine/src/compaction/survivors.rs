@@ -13,7 +13,7 @@ use crate::log::append::Active;
 use crate::log::reserve::Claim;
 use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, Segments};
-use crate::manifest::{Records, Role};
+use crate::manifest::Role;
 use crate::reclaim::pin;
 use crate::record::{Batch, Header, Kind, Record, encode_as, encoded_length};
 use crate::replicated::LockedLogs;
@@ -198,7 +198,7 @@ impl Survivors {
         self.end_output(&compactor.segments)?;
         let mut length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
         if let Some(dictionary) = &self.compressor.next {
-            compactor.segments.allow(Records::WithCompression)?;
+            compactor.segments.allow_compression()?;
             length += dictionary.stored_length();
         }
         let capacity = compactor.options.segment_size.max(HEADER_LENGTH + length);

@@ -9,7 +9,8 @@
 //!
 //! `removed` is a sequence: records of the keyspace up to it were removed when it was created,
 //! cleared or dropped. They may still be in the log. A dropped keyspace has no name, and none of
-//! its records is valid. The [`removed_ranges`](super::removed_ranges) follow the list.
+//! its records is valid. The [`removed_ranges`](super::removed_ranges) follow the list, if a range
+//! was ever removed. An empty list that nothing follows is omitted.
 //!
 //! # Invariants
 //! - A number is used again only after no segment can have a record of the dropped keyspace.
@@ -70,11 +71,6 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Whether the store only has its default keyspace, which was neither cleared nor renamed.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// The keyspaces that exist, except for a default keyspace that is not in the list.
     pub fn existing(&self) -> impl Iterator<Item = (KeyspaceNumber, &CatalogEntry)> {
         let existing = self.entries.iter().filter(|(_, entry)| entry.name.is_some());
@@ -193,7 +189,10 @@ impl Catalog {
         })
     }
 
-    pub fn encode(&self, out: &mut Vec<u8>, has_ranges: bool) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        if *self == Catalog::default() {
+            return;
+        }
         out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for (number, entry) in &self.entries {
             let name = entry.name.as_deref().unwrap_or_default();
@@ -202,7 +201,7 @@ impl Catalog {
             out.extend_from_slice(&entry.removed.0.to_le_bytes());
             out.extend_from_slice(name.as_bytes());
         }
-        if has_ranges {
+        if self.removals() > 0 {
             self.removed_ranges.encode(out);
         }
     }
@@ -211,8 +210,11 @@ impl Catalog {
     ///
     /// # Errors
     /// What is wrong with the list.
-    pub fn decode(bytes: &[u8], has_ranges: bool) -> std::result::Result<Catalog, &'static str> {
+    pub fn decode(bytes: &[u8]) -> std::result::Result<Catalog, &'static str> {
         const SHORT: &str = "the list of keyspaces has a wrong length";
+        if bytes.is_empty() {
+            return Ok(Catalog::default());
+        }
         let (count, mut rest) = bytes.split_at_checked(4).ok_or(SHORT)?;
         let mut entries = BTreeMap::new();
         for _ in 0..u32_at(count, 0) {
@@ -233,10 +235,9 @@ impl Catalog {
                 return Err("two keyspaces have the same number");
             }
         }
-        let removed_ranges = match has_ranges {
-            true => AllRemovedRanges::decode(rest)?,
-            false if rest.is_empty() => AllRemovedRanges::default(),
-            false => return Err(SHORT),
+        let removed_ranges = match rest {
+            [] => AllRemovedRanges::default(),
+            _ => AllRemovedRanges::decode(rest)?,
         };
         Ok(Catalog { entries, removed_ranges })
     }
@@ -254,25 +255,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded_and_every_cut_is_noticed() {
+    fn what_is_encoded_is_decoded_and_every_cut_within_a_list_is_noticed() {
         let mut catalog = Catalog::default();
         let one = create(&mut catalog, "one", 3);
         let number = Some(KeyspaceNumber(7));
         catalog.create("two", KeyspaceKind::Ordered, number, Sequence(4)).unwrap();
         catalog.mark_dropped(one, Sequence(9));
         catalog.clear(KeyspaceNumber::DEFAULT, Sequence(10));
-        for has_ranges in [false, true] {
-            if has_ranges {
-                let span = Span { start: b"a".to_vec(), end: None };
-                catalog.remove_range(KeyspaceNumber(7), &span, Sequence(11));
-            }
-            let mut bytes = Vec::new();
-            catalog.encode(&mut bytes, has_ranges);
-            assert_eq!(Catalog::decode(&bytes, has_ranges).as_ref(), Ok(&catalog));
-            for length in 0..bytes.len() {
-                let cut = Catalog::decode(&bytes[..length], has_ranges);
-                assert!(cut.is_err(), "length {length}");
-            }
+        let mut keyspaces = Vec::new();
+        catalog.encode(&mut keyspaces);
+        assert_eq!(Catalog::decode(&keyspaces).as_ref(), Ok(&catalog));
+        let span = Span { start: b"a".to_vec(), end: None };
+        catalog.remove_range(KeyspaceNumber(7), &span, Sequence(11));
+        let mut bytes = Vec::new();
+        catalog.encode(&mut bytes);
+        assert_eq!(Catalog::decode(&bytes), Ok(catalog));
+        for length in (1..bytes.len()).filter(|length| *length != keyspaces.len()) {
+            assert!(Catalog::decode(&bytes[..length]).is_err(), "length {length}");
         }
     }
 
@@ -305,6 +304,6 @@ mod tests {
             let refused = catalog.create(&name, HASHED, Some(KeyspaceNumber(1)), Sequence(0));
             assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
         }
-        assert!(catalog.is_empty());
+        assert_eq!(catalog, Catalog::default());
     }
 }

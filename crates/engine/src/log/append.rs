@@ -17,7 +17,7 @@ use crate::log::in_flight::AllInFlight;
 use crate::log::reserve::Claim;
 use crate::log::segment::{HEADER_LENGTH, Segment};
 use crate::log::segments::Segments;
-use crate::manifest::{Records, Role};
+use crate::manifest::Role;
 use crate::record::{Batch, Kind, Record, encode, encoded_length};
 
 /// Initial size of a segment's file in bytes.
@@ -208,8 +208,6 @@ pub struct Appender {
     pub filled: Vec<Arc<Segment>>,
     segment_size: u64,
     next_sequence: Sequence,
-    /// The manifest is known to allow these records.
-    allowed: Records,
     scratch: Vec<u8>,
     /// Bytes appended since the store was opened.
     pub appended: u64,
@@ -237,7 +235,6 @@ impl Appender {
             prepared: Prepared::default(),
             filled: Vec::new(),
             segment_size,
-            allowed: Records::Plain,
             scratch: Vec::new(),
             appended: 0,
             changes: Vec::new(),
@@ -285,21 +282,15 @@ impl Appender {
         let active = self.active.as_mut().expect("there is room in the active segment");
         let (segment, start) = (&Arc::clone(&active.segment), active.offset);
         let (mut sequence, mut offset, synced) = (self.next_sequence, start, segment.synced());
-        let mut needed = Records::Plain;
         self.scratch.clear();
         for (number, draft) in drafts.iter().enumerate() {
             let last = number + 1 == drafts.len();
             let record = draft.record(sequence, if last { Batch::Ends } else { Batch::Continues });
-            needed = needed.max(Records::with(record.tag));
             encode(&mut self.scratch, &record, segment.salt, offset, synced.min(offset));
             let length = start + self.scratch.len() as u64 - offset;
             placed(number, segment, Placed { offset, length, sequence });
             sequence = sequence.next();
             offset += length;
-        }
-        if needed > self.allowed {
-            self.segments.allow(needed)?;
-            self.allowed = needed;
         }
         active.write(&self.scratch, &self.segments.fence)?;
         self.appended += offset - start;

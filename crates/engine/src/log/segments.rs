@@ -115,7 +115,7 @@ impl Segments {
                 by_id: BTreeMap::new(),
                 next_segment: manifest.next_segment,
                 origin: manifest.origin,
-                records: manifest.records,
+                has_compression: manifest.has_compression,
                 keyspaces: manifest.keyspaces.clone(),
             }),
             next_sequence: AtomicU64::new(manifest.next_sequence.0),

@@ -280,7 +280,7 @@ mod tests {
         let store = opened.unwrap();
         store.set("a", "1").unwrap();
         store.close().unwrap();
-        // A text log may have the name of a segment of early builds, and may still be empty.
+        // A text log may have the name of a KVS1 log, and may still be empty.
         disk.delete(Path::new("/app/logs/app.log"));
         for text in [&b""[..], TEXT] {
             disk.put_file(Path::new("/app/logs/1.log"), text);

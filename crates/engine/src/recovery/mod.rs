@@ -44,7 +44,7 @@ use crate::kvs1;
 use crate::log::Segments;
 use crate::log::keys::LogKeys;
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
-use crate::manifest::{Manifest, Origin, Records, Role, State};
+use crate::manifest::{Manifest, Origin, Role, State};
 use crate::names::Names;
 use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::reclaim::pin;
@@ -150,7 +150,7 @@ pub fn recover_with(
         Some(manifest) => manifest,
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
     };
-    if manifest.records >= Records::WithCompression {
+    if manifest.has_compression {
         compression::require("a store with compressed values")?;
     }
     if manifest.origin == Origin::Kvs1Converting {
@@ -232,7 +232,7 @@ fn first_manifest(
     let newest = files.iter().filter_map(|file| names.number(file)).max().unwrap_or(0);
     let converting = !kvs1_logs.is_empty();
     let manifest = Manifest {
-        records: Records::Plain,
+        has_compression: false,
         store: options.disk.random(),
         hash_seed: options.hash_seed.map_or_else(|| options.disk.random(), |seed| seed.0),
         next_segment: SegmentId(newest + 1),
@@ -317,7 +317,7 @@ impl Recovery<'_> {
             if let Err(error) = checked {
                 self.note_corruption(error)?;
             }
-            if manifest.records >= Records::WithCompression
+            if manifest.has_compression
                 && entry.role == Role::Survivors
                 && let Some(segment) = self.segments.by_id(entry.id)
                 && let Err(error) = Dictionary::load(&segment, &mut dictionaries)

@@ -15,7 +15,7 @@
 //! - Records never change. Where there is no valid record yet, the snapshot ends. Later records are
 //!   used only if no record is missing before them.
 //! - Segments that compaction deletes afterwards stay mapped.
-//! - The list of keyspaces and the version are still the same after all records were read.
+//! - The list of keyspaces is still the same after all records were read.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,8 +24,7 @@ use super::{OnCorruption, Recovered, Trust, recover};
 use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
-use crate::keyspaces::catalog::Catalog;
-use crate::manifest::{Manifest, Records};
+use crate::manifest::Manifest;
 use crate::names::Names;
 use crate::options::{Options, Writers};
 
@@ -55,15 +54,13 @@ fn may_pass(error: &Error) -> bool {
 }
 
 /// Fails if a writer created, cleared or dropped a keyspace since `manifest` was read. The records
-/// that were read later may not belong to the same moment as its list of keyspaces. Also fails if the
-/// writer raised the version: a copy would have the new records under the old version.
+/// that were read later may not belong to the same moment as its list of keyspaces.
 ///
 /// # Errors
 /// [`Error::Locked`], [`Error::Io`].
 pub fn check_unchanged(disk: &dyn Disk, names: &Names, manifest: &Manifest) -> Result<()> {
-    let now = Manifest::load(disk, names)?.map(|now| (now.keyspaces, now.records));
-    let (keyspaces, records) = now.unwrap_or((Catalog::default(), Records::Plain));
-    if keyspaces == manifest.keyspaces && records == manifest.records {
+    let keyspaces = Manifest::load(disk, names)?.map(|now| now.keyspaces);
+    if keyspaces.unwrap_or_default() == manifest.keyspaces {
         return Ok(());
     }
     Err(Error::Locked { path: names.directory().to_owned(), pid: None })

@@ -75,16 +75,3 @@ fn an_unknown_end_of_the_log_is_corruption() {
     disk.flip_bit(&first, last + 40, 0);
     assert!(matches!(open(&disk), Err(Error::Corrupt { offset, .. }) if offset == last));
 }
-
-/// A copy of the reader's store would have the record, but not its version.
-#[test]
-fn a_reader_begins_again_if_a_writer_raises_the_version() {
-    let (disk, store, _) = filled(1);
-    let options = Options::tiny().disk(Arc::new(disk.clone())).snapshot();
-    let names = super::find(&disk, "/store".as_ref()).unwrap().unwrap();
-    let tagged = crate::SetOptions::new().tag(crate::ValueTag::new(7));
-    let mut write = |_| _ = store.set_with("filter", "1", tagged).unwrap();
-    let (refuse, trust) = (super::OnCorruption::Refuse, super::Trust::Checkpoint);
-    let opened = super::recover_with(&options, &names, refuse, trust, &mut write);
-    assert!(matches!(opened, Err(Error::Locked { .. })));
-}

@@ -126,7 +126,7 @@ fn commit_loop(core: &Core) {
 fn maintenance_loop(core: &Core) {
     let mut work = Work::default();
     if !core.contents.segments.all().is_empty() {
-        // A store of an older release has no reserve. After a power failure, another program may
+        // A restored store has no reserve. After a power failure, another program may
         // have used its space.
         let _ = core.contents.segments.restore_reserve(0);
     }

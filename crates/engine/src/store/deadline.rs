@@ -34,7 +34,7 @@ use crate::log::commit::Change;
 use crate::log::reserve::Claim;
 use crate::log::segments::HeldValue;
 use crate::log::{Effect, Operation, Segment};
-use crate::manifest::{Records, Role};
+use crate::manifest::Role;
 use crate::reclaim::{Guard, pin};
 use crate::record::{Batch, Kind, Record, ValuePlace, encoded_length};
 use crate::store::contents::Contents;
@@ -191,8 +191,6 @@ impl BatchWriter {
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
             return None;
         }
-        // If the manifest cannot be written, the value is written again.
-        self.contents.segments.allow(Records::WithDeadlines).ok()?;
         // If the index still has this location, compaction has not moved the record, and will see
         // that the value is held.
         let index = self.contents.keyspace(operation.keyspace, guard).ok()?.index.lock();

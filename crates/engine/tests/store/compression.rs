@@ -64,8 +64,8 @@ fn compressed(disk: &SimDisk) -> KvStore {
     store
 }
 
-fn version(disk: &SimDisk) -> u8 {
-    disk.contents(Path::new("/store/segments/manifest"))[8]
+fn has_compression_flag(disk: &SimDisk) -> bool {
+    disk.contents(Path::new("/store/segments/manifest"))[10] == 1
 }
 
 fn segments(disk: &SimDisk) -> Vec<PathBuf> {
@@ -77,7 +77,7 @@ fn segments(disk: &SimDisk) -> Vec<PathBuf> {
 fn compressed_values_are_read_in_every_way() {
     let disk = SimDisk::new();
     let store = compressed(&disk);
-    assert_eq!(version(&disk), 7);
+    assert!(has_compression_flag(&disk));
     check(&store);
     let exported = store.export().unwrap().map(|entry| entry.unwrap().value);
     assert!(exported.eq((0..KEYS).map(value)));
@@ -201,7 +201,7 @@ fn nothing_is_rewritten_that_would_not_shrink() {
     assert_eq!(store.compact().unwrap().segments, 0);
     store.close().unwrap();
     assert_eq!(open(&disk, Compression::Always).compact().unwrap().segments, 0);
-    assert!(version(&disk) < 7);
+    assert!(!has_compression_flag(&disk));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn auto_begins_when_memory_is_short_and_only_never_goes_back() {
         check(store);
         store.stats().compressed_bytes
     };
-    assert_eq!((rewrite(&store, 7), version(&disk)), (0, 1));
+    assert_eq!((rewrite(&store, 7), has_compression_flag(&disk)), (0, false));
     store.set_memory_budget(100_000);
     assert!(rewrite(&store, 11) > 0);
     store.set_memory_budget(u64::MAX);
@@ -243,10 +243,10 @@ fn a_node_waits_for_its_cluster() {
     fill(&store);
     store.remove(key(0)).unwrap();
     store.compact().unwrap();
-    assert_eq!(version(&disk), 1);
+    assert!(!has_compression_flag(&disk));
     store.allow_compression();
     store.compact().unwrap();
-    assert_eq!(version(&disk), 7);
+    assert!(has_compression_flag(&disk));
 }
 
 #[test]

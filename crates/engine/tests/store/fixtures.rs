@@ -1,26 +1,21 @@
-//! Stores of every format there ever was, kept as files: they must open for ever.
+//! Stores that are kept as files: every later release must open them.
 //!
 //! ```text
-//!  fixtures/kvs1/<name>/logs/*.log    stores of the old format, written by hand
-//!  fixtures/v1/logs/*                 a store of format version 1, as a killed process left it
-//!  fixtures/v1/expected.txt           what it holds: version, expiry, key, value
-//!  fixtures/v4/segments/*             a store whose manifest has version 4, with keyspaces and tags
-//!  fixtures/v4/expected.txt           what it holds, by keyspace
-//!  fixtures/v5/*                      the same with version 5, after the removal of a range
+//!  fixtures/kvs1/<name>/logs/*.log      stores of KVS1, written by hand
+//!  fixtures/versions/<n>/segments/*     a store whose manifest has version n
+//!  fixtures/versions/<n>/expected.txt   what it holds, by keyspace: tag, version, expiry, key, value
 //! ```
 //!
-//! Each test works on a copy. The files are never written again when the format changes: a new format
-//! gets a new directory beside. (`make_v1_fixture` is how this one was made.)
+//! Those with a checkpoint are what a killed process left; the others are backups. Each test works on
+//! a copy. The files are never written again: `make_fixture` adds a directory for a new version.
 
-// The fixtures are files of the real machine.
 use std::fs;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aryavarth::{
-    Compressed, Durability, Effect, Entry, Error, Keyspace, KvStore, LogOperation, Options,
-    Sequence, SetOptions, StoredValue, UnixMillis, ValueTag, WriteBatch,
+    Compressed, Compression, Entry, Error, Keyspace, KvStore, Options, SetOptions, StoredValue,
+    ValueTag, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -38,7 +33,7 @@ fn copy_of(name: &str) -> TempDir {
 fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for name in files(from) {
-        if name != "lock" {
+        if name != "lock" && name != "reserve" {
             fs::copy(from.join(&name), to.join(&name)).unwrap();
         }
     }
@@ -134,69 +129,17 @@ fn kvs1_with_a_line_that_is_no_command_is_left_alone() {
     assert_eq!(KvStore::open(copy.path()).unwrap().len(), 3);
 }
 
-// --- version 1 ---
-
-fn line(entry: &Entry) -> String {
-    let expiry = entry.expires_at.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
-    let (key, value) = (entry.key.escape_ascii(), entry.value.escape_ascii());
-    format!("{} {expiry} {key} {value}\n", entry.version)
-}
-
-/// All keys in order of writing, one a line.
-fn lines(store: &KvStore) -> String {
-    store.export().unwrap().map(|entry| line(&entry.unwrap())).collect()
-}
-
-fn expected_v1() -> String {
-    fs::read_to_string(fixture("v1/expected.txt")).unwrap()
-}
-
 #[test]
-fn v1_opens_with_its_checkpoint() {
-    let copy = copy_of("v1");
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-    let report = store.recovery_report();
-    assert!(report.keys_from_checkpoint > 0, "{report:?}");
-    assert!(report.records_replayed > 0, "{report:?}");
-    assert_eq!(lines(&store), expected_v1());
-    assert!(store.verify(|_| {}).unwrap().is_intact());
-}
-
-#[test]
-fn v1_opens_without_its_checkpoint() {
-    let copy = copy_of("v1");
-    fs::remove_file(copy.path().join("logs/checkpoint")).unwrap();
-    let store = KvStore::open(copy.path()).unwrap();
-    assert_eq!(store.recovery_report().keys_from_checkpoint, 0);
-    assert_eq!(lines(&store), expected_v1());
-}
-
-#[test]
-fn v1_is_a_store_to_go_on_with() {
-    let copy = copy_of("v1");
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-    let newest = store.export().unwrap().last().unwrap().unwrap().version;
-    store.set("new", "1").unwrap();
-    assert!(store.get_entry("new").unwrap().unwrap().version > newest);
-    store.compact().unwrap();
-    store.checkpoint().unwrap();
-    store.close().unwrap();
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-    assert!(store.remove("new").unwrap());
-    assert_eq!(lines(&store), expected_v1());
-}
-
-#[test]
-fn v1_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
-    let (copy, scratch) = (copy_of("v1"), tempfile::tempdir().unwrap());
+fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
+    let copy = copy_of("kvs1/cmd");
     let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
     store.set("new", "1").unwrap();
-    store.sync().unwrap();
     let expected = lines(&store);
-    assert_ne!(expected, expected_v1());
     let beside = KvStore::open_with(copy.path(), Options::tiny().snapshot()).unwrap();
     assert_eq!(lines(&beside), expected);
-    let (backup, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
+    let scratch = tempfile::tempdir().unwrap();
+    let backup = scratch.path().join("backup");
+    let restored = scratch.path().join("restored");
     store.backup(&backup).unwrap();
     store.close().unwrap();
     aryavarth::restore(&backup, &restored, &Options::tiny(), |_| {}).unwrap();
@@ -204,7 +147,7 @@ fn v1_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
         let store = KvStore::open_with(directory, Options::tiny()).unwrap();
         assert_eq!(lines(&store), expected);
     }
-    assert_eq!(files(copy.path()), ["logs"]);
+    assert_eq!(files(copy.path()), ["kvs1-originals", "logs"]);
     for directory in [&backup, &restored] {
         assert_eq!(files(directory), ["segments"]);
         let names = files(&directory.join("segments"));
@@ -213,188 +156,132 @@ fn v1_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
     }
 }
 
-#[test]
-fn v1_shows_its_records() {
-    let copy = copy_of("v1");
-    let (mut sets, mut removes, mut batches) = (0, 0, 0);
-    let mut newest = Sequence(0);
-    aryavarth::read_log(copy.path(), &Options::default(), |record| {
-        match record.operation {
-            LogOperation::Set { .. } => sets += 1,
-            LogOperation::Remove { .. } => removes += 1,
-            other => panic!("no replicated log is here: {other:?}"),
-        }
-        batches += u32::from(record.batch == aryavarth::BatchPlace::Last);
-        newest = newest.max(record.sequence);
-        ControlFlow::Continue(())
-    })
-    .unwrap();
-    assert!(sets > 40 && removes > 1 && batches > 0, "{sets} {removes} {batches}");
-    assert!(newest > Sequence(100));
+// --- versions of the manifest ---
+
+/// The version that this build writes.
+const NEWEST: u8 = 8;
+
+fn line(entry: &Entry) -> String {
+    let expiry = entry.expires_at.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
+    let key = entry.key.escape_ascii();
+    let value = entry.value.escape_ascii();
+    format!("{} {} {expiry} {key} {value}\n", entry.tag.number(), entry.version)
 }
 
-#[test]
-fn v1_has_what_it_is_meant_to_have() {
-    let logs = fixture("v1/logs");
-    let manifest = fs::read(logs.join("manifest")).unwrap();
-    assert_eq!(&manifest[..12], b"ARYAMAN\0\x01\0\0\0");
-    // The documented layout: entries of 32 bytes from 64 on; role at 24, state at 25.
-    let kinds: Vec<_> =
-        manifest[64..manifest.len() - 4].chunks(32).map(|entry| (entry[24], entry[25])).collect();
-    let (log, survivors, open, sealed) = (1, 2, 0, 1);
-    assert!(kinds.iter().filter(|kind| **kind == (log, sealed)).count() >= 2, "{kinds:?}");
-    assert!(kinds.contains(&(survivors, sealed)), "{kinds:?}");
-    assert!(kinds.contains(&(log, open)), "{kinds:?}");
-    assert!(logs.join("checkpoint").exists());
-    assert!(!logs.join("lock").exists(), "a lock belongs to a process");
-}
-
-/// How the files of `v1` were made, when the folder of new stores was `logs`. They are not to be
-/// made again once this format is released.
-#[test]
-#[ignore = "writes into the source tree"]
-fn make_v1_fixture() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().durability(Durability::Os);
-    let store = KvStore::open_with(directory.path(), options).unwrap();
-    let value = |number: u32| format!("value {number} {}", "v".repeat(number as usize % 90));
-    for number in 0..120u32 {
-        store.set(format!("key {}", number % 50), value(number)).unwrap();
-        if number % 11 == 0 {
-            store.remove(format!("key {}", number % 7)).unwrap();
-        }
-    }
-    store.compact().unwrap();
-    let far = SetOptions::new().expire_at(UnixMillis(99_999_999_999_999));
-    store.set_with("expires far from now", "1", far).unwrap();
-    let at_once = SetOptions::new().expire_in(Duration::ZERO);
-    store.set_with("expired at once", "1", at_once).unwrap();
-    for number in 120..200 {
-        store.set(format!("key {}", number % 60), value(number)).unwrap();
-    }
-    store.checkpoint().unwrap();
-    // What the checkpoint does not cover.
-    let mut batch = WriteBatch::new();
-    batch.set("batch a", "1").set(b"binary \x00\xff", [0xfe, 0]).remove("key 3");
-    store.write(&batch).unwrap();
-    store.set("empty", "").unwrap();
-    store.remove("key 4").unwrap();
-    store.set("last", "1").unwrap();
-    let (segments, target) = (directory.path().join("segments"), fixture("v1"));
-    let _ = fs::remove_dir_all(&target);
-    copy_directory(&segments, &target.join("segments"));
-    fs::write(target.join("expected.txt"), lines(&store)).unwrap();
-}
-
-// --- version 4 of the manifest ---
-
-/// The entries of all keyspaces, with their tags.
-fn lines_of_keyspaces(store: &KvStore) -> String {
+/// The entries of all keyspaces, in the order of their writes.
+fn lines(store: &KvStore) -> String {
     let mut text = String::new();
     for info in store.keyspaces() {
         let keyspace = store.keyspace(&info.name, info.kind).unwrap();
         text += &format!("keyspace {} {}\n", info.name, info.kind);
-        for entry in keyspace.export().unwrap() {
-            let entry = entry.unwrap();
-            text += &format!("{} {}", entry.tag.number(), line(&entry));
-        }
+        text.extend(keyspace.export().unwrap().map(|entry| line(&entry.unwrap())));
     }
     text
 }
 
+fn version_of(directory: &Path) -> u8 {
+    fs::read(directory.join("segments/manifest")).unwrap()[8]
+}
+
+fn copy_of_version(version: u8) -> TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    copy_directory(
+        &fixture(&format!("versions/{version}/segments")),
+        &copy.path().join("segments"),
+    );
+    assert_eq!(version_of(copy.path()), version);
+    copy
+}
+
+/// Opens a store, and compares it with the fixture of this version.
+fn open_and_compare(directory: &Path, version: u8) -> KvStore {
+    let expected = fs::read_to_string(fixture(&format!("versions/{version}/expected.txt")));
+    let store = KvStore::open_with(directory, Options::tiny()).unwrap();
+    assert_eq!(lines(&store), expected.unwrap(), "version {version}");
+    assert!(store.verify(|_| {}).unwrap().is_intact(), "version {version}");
+    store
+}
+
 #[test]
-fn v4_opens_with_its_keyspaces_and_goes_on() {
-    let expected = fs::read_to_string(fixture("v4/expected.txt")).unwrap();
-    for with_checkpoint in [true, false] {
-        let copy = tempfile::tempdir().unwrap();
-        copy_directory(&fixture("v4/segments"), &copy.path().join("segments"));
-        let manifest = copy.path().join("segments/manifest");
-        assert_eq!(fs::read(&manifest).unwrap()[8], 4);
-        if !with_checkpoint {
-            fs::remove_file(copy.path().join("segments/checkpoint")).unwrap();
-        }
-        let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-        assert_eq!(lines_of_keyspaces(&store), expected);
-        assert!(store.verify(|_| {}).unwrap().is_intact());
-        // What only later versions can store.
-        let events = store.keyspace("events", Keyspace::ordered()).unwrap();
-        let others = events.len() - events.count("1".."2").unwrap();
-        assert!(events.remove_prefix("1").unwrap() > 3);
+fn a_store_of_each_version_opens_and_goes_on_with_the_newest() {
+    for version in 1..=NEWEST {
+        let copy = copy_of_version(version);
+        let has_checkpoint = copy.path().join("segments/checkpoint").exists();
+        let store = open_and_compare(copy.path(), version);
+        assert_eq!(store.recovery_report().keys_from_checkpoint > 0, has_checkpoint);
+        store.set("new", "1").unwrap();
+        assert!(store.remove("new").unwrap());
         store.close().unwrap();
-        assert_eq!(fs::read(&manifest).unwrap()[8], 5);
-        let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-        assert_eq!(store.keyspace("events", Keyspace::ordered()).unwrap().len(), others);
+        assert_eq!(version_of(copy.path()), NEWEST);
+        open_and_compare(copy.path(), version).compact().unwrap();
+        open_and_compare(copy.path(), version);
     }
 }
 
-/// How the files of `v4` were made. They are not to be made again once this format is released.
+#[test]
+fn a_store_of_each_version_is_restored_without_a_checkpoint() {
+    for version in 1..=NEWEST {
+        let copy = copy_of_version(version);
+        let _ = fs::remove_file(copy.path().join("segments/checkpoint"));
+        let restored = tempfile::tempdir().unwrap();
+        aryavarth::restore(copy.path(), restored.path(), &Options::tiny(), |_| {}).unwrap();
+        open_and_compare(restored.path(), version);
+    }
+}
+
+#[test]
+fn a_store_of_an_unknown_version_is_refused_untouched() {
+    let copy = copy_of_version(NEWEST);
+    let folder = copy.path().join("segments");
+    let mut manifest = fs::read(folder.join("manifest")).unwrap();
+    manifest[8] += 1;
+    manifest.truncate(manifest.len() - 4);
+    manifest.extend(crc32c::crc32c(&manifest).to_le_bytes());
+    fs::write(folder.join("manifest"), manifest).unwrap();
+    fs::write(folder.join("checkpoint.tmp"), "an opening would remove this").unwrap();
+    let contents = || -> Vec<_> {
+        let names = files(&folder).into_iter().filter(|name| name != "lock");
+        names.map(|name| (fs::read(folder.join(&name)).unwrap(), name)).collect()
+    };
+    let before = contents();
+    let error = KvStore::open(copy.path()).unwrap_err();
+    assert!(matches!(error, Error::NewerFormat { .. }), "{error}");
+    assert!(error.to_string().ends_with("use a newer release"), "{error}");
+    assert!(contents() == before, "the files have changed");
+}
+
+/// Writes the fixture of the newest version. Each lower one has a part of these features.
 #[test]
 #[ignore = "writes into the source tree"]
-fn make_v4_fixture() {
+fn make_fixture() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().durability(Durability::Os);
+    let options = Options::tiny().compression(Compression::Always);
     let store = KvStore::open_with(directory.path(), options).unwrap();
     let events = store.keyspace("events", Keyspace::ordered()).unwrap();
     let users = store.keyspace("users", Keyspace::hashed()).unwrap();
-    let fill = |from: u32, to: u32| {
-        for number in from..to {
-            let value = format!("value {number} {}", "v".repeat(number as usize % 70));
-            events.set((number % 40).to_string(), &value).unwrap();
-            users.set(format!("user {}", number % 9), &value).unwrap();
-            let tag = ValueTag::new((number % 16) as u8);
-            let effect = Effect::Set { value: value.as_bytes(), tag, expires_at: None };
-            let mut batch = WriteBatch::new();
-            batch.push(format!("key {}", number % 9).as_bytes(), effect);
-            store.write(&batch).unwrap();
-        }
+    let write = |number: u8| {
+        let tagged = SetOptions::new().tag(ValueTag::new(number % 16));
+        let value = format!("value {number} {}", "v".repeat(200));
+        store.set_with(format!("key {}", number % 16), value, tagged).unwrap();
+        events.set((number % 20).to_string(), number.to_string()).unwrap();
+        users.set(format!("user {}", number % 9), number.to_string()).unwrap();
     };
-    fill(0, 60);
+    (0..40).for_each(write);
     users.clear().unwrap();
     store.compact().unwrap();
-    fill(60, 80);
+    assert!(store.stats().compressed_bytes > 0);
+    events.remove_prefix("1").unwrap();
     store.checkpoint().unwrap();
-    events.remove("7").unwrap();
-    fill(80, 90);
-    let target = fixture("v4");
-    let _ = fs::remove_dir_all(&target);
+    (40..44).for_each(write);
+    store.set("film", "f".repeat(1000)).unwrap();
+    store.expire_in("film", Duration::from_secs(1 << 36)).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.set("empty", "").set(b"binary \x00\xff", [0xfe, 0]).remove("key 3");
+    store.write(&batch).unwrap();
+    let target = fixture(&format!("versions/{}", version_of(directory.path())));
+    fs::create_dir(&target).expect("this version has no fixture yet");
     copy_directory(&directory.path().join("segments"), &target.join("segments"));
-    fs::remove_file(target.join("segments/reserve")).unwrap();
-    fs::write(target.join("expected.txt"), lines_of_keyspaces(&store)).unwrap();
-}
-
-// --- version 5 of the manifest ---
-
-fn open_copy(name: &str) -> (TempDir, KvStore) {
-    let copy = tempfile::tempdir().unwrap();
-    copy_directory(&fixture(name).join("segments"), &copy.path().join("segments"));
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-    (copy, store)
-}
-
-#[test]
-fn v5_opens_with_its_removed_range_and_goes_on() {
-    let expected = fs::read_to_string(fixture("v5/expected.txt")).unwrap();
-    let (copy, store) = open_copy("v5");
-    let version = || fs::read(copy.path().join("segments/manifest")).unwrap()[8];
-    assert_eq!((version(), &lines_of_keyspaces(&store)), (5, &expected));
-    // What only later versions can store.
-    store.set_with("filter", "1", SetOptions::new().tag(ValueTag::new(7))).unwrap();
-    store.remove("filter").unwrap();
-    store.close().unwrap();
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
-    assert_eq!((version(), lines_of_keyspaces(&store)), (6, expected));
-}
-
-/// How the files of `v5` were made. They are not to be made again once this format is released.
-#[test]
-#[ignore = "writes into the source tree"]
-fn make_v5_fixture() {
-    let ((directory, store), target) = (open_copy("v4"), fixture("v5"));
-    store.keyspace("events", Keyspace::ordered()).unwrap().remove_prefix("1").unwrap();
-    let _ = fs::remove_dir_all(&target);
-    copy_directory(&directory.path().join("segments"), &target.join("segments"));
-    let _ = fs::remove_file(target.join("segments/reserve"));
-    fs::write(target.join("expected.txt"), lines_of_keyspaces(&store)).unwrap();
+    fs::write(target.join("expected.txt"), lines(&store)).unwrap();
 }
 
 // --- typed values ---

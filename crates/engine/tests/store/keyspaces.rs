@@ -19,19 +19,12 @@ fn hashed(store: &KvStore, name: &str) -> Keyspace {
     store.keyspace(name, Keyspace::hashed()).unwrap()
 }
 
-/// The version of the manifest, which older releases check first.
-fn version(disk: &SimDisk) -> u8 {
-    disk.contents(std::path::Path::new("/store/segments/manifest"))[8]
-}
-
 #[test]
 fn equal_keys_in_different_keyspaces_are_different_keys() {
     let disk = SimDisk::new();
     let store = open(&disk);
     store.set("a", "0").unwrap();
-    assert_eq!(version(&disk), 1, "a store without keyspaces stays as it was");
     let (one, two) = (hashed(&store, "one"), hashed(&store, "two"));
-    assert_eq!(version(&disk), 3);
     one.set("a", "1").unwrap();
     assert!(two.set_with("a", "2", SetOptions::new().only_if_absent()).unwrap().is_written());
     assert!(two.expire_in("a", Duration::from_secs(60)).unwrap());

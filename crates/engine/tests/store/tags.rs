@@ -1,18 +1,16 @@
 //! The tags that an application stores with its values.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{
-    Effect, EntryId, EntryIndex, Expected, Keyspace, KvStore, LoggedPayload, NewEntry, Options,
-    Payload, SetOptions, ShardId, UnixMillis, ValueTag, WriteBatch,
+    Effect, EntryId, EntryIndex, Expected, KvStore, LoggedPayload, NewEntry, Options, Payload,
+    SetOptions, ShardId, UnixMillis, ValueTag, WriteBatch,
 };
 
 const HASH: ValueTag = ValueTag::new(4);
 const LIST: ValueTag = ValueTag::new(9);
-const ESCAPES: [ValueTag; 2] = [ValueTag::new(7), ValueTag::new(15)];
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn open(disk: &SimDisk) -> KvStore {
@@ -23,11 +21,6 @@ fn tag(store: &KvStore, key: &str) -> Option<ValueTag> {
     let read = store.reader().read(key, |entry| entry.tag).unwrap();
     assert_eq!(store.get_entry(key).unwrap().map(|entry| entry.tag), read);
     read
-}
-
-/// The version of the manifest, which older releases check first.
-fn version(disk: &SimDisk) -> u8 {
-    disk.contents(Path::new("/store/segments/manifest"))[8]
 }
 
 fn tagged(key: &str, value: &[u8], tag: ValueTag) -> WriteBatch {
@@ -41,9 +34,7 @@ fn a_tag_stays_with_its_value() {
     let disk = SimDisk::new();
     let store = open(&disk);
     store.set("plain", "1").unwrap();
-    assert_eq!(version(&disk), 1, "a store without tags stays as it was");
     store.write(&tagged("hash", b"1", HASH)).unwrap();
-    assert_eq!(version(&disk), 4);
     assert!(store.set_with("list", "1", SetOptions::new().tag(LIST)).unwrap().is_written());
     store.expire_in("hash", DAY).unwrap();
     store.update("list", |value| value.map(|value| [value, b"2"].concat())).unwrap();
@@ -63,7 +54,6 @@ fn a_tag_stays_with_its_value() {
     check(&store);
     let disk = disk.crashed_image(CrashPlan::LoseUnsynced);
     check(&open(&disk));
-    assert_eq!(version(&disk), 4);
 }
 
 #[test]
@@ -124,50 +114,4 @@ fn replicated_entries_have_tags() {
         assert!(read.operations().eq(batch.operations()));
     }
     assert_eq!((tag(&store, "hash"), tag(&store, "list")), (Some(HASH), Some(LIST)));
-}
-
-/// Earlier builds of the server take the elements of such a value for garbage.
-#[test]
-fn an_escape_tag_raises_the_version_however_it_is_written() {
-    let ways: [fn(&KvStore, &WriteBatch); 3] = [
-        |store, batch| _ = store.write(batch).unwrap(),
-        // The way of Raft's snapshots.
-        |store, batch| _ = store.write_unsynced(batch).unwrap(),
-        |store, batch| {
-            let entry = NewEntry { id: EntryId::new(1, 0), payload: Payload::Effects(batch) };
-            store.create_replica(ShardId(1)).unwrap().append(&[entry]).unwrap();
-        },
-    ];
-    for (write, escape) in ways.iter().flat_map(|way| ESCAPES.map(|tag| (way, tag))) {
-        let disk = SimDisk::new();
-        let store = open(&disk);
-        store.write(&tagged("hash", b"1", HASH)).unwrap();
-        assert_eq!(version(&disk), 4);
-        write(&store, &tagged("filter", b"1", escape));
-        assert_eq!(version(&disk.crashed_image(CrashPlan::LoseUnsynced)), 6);
-    }
-}
-
-#[test]
-fn the_version_of_escape_tags_stays_and_is_copied() {
-    let disk = SimDisk::new();
-    let store = open(&disk);
-    store.write(&tagged("filter", b"1", ESCAPES[1])).unwrap();
-    store.close().unwrap();
-    let store = open(&disk);
-    store.write(&tagged("hash", b"1", HASH)).unwrap();
-    let events = store.keyspace("events", Keyspace::ordered()).unwrap();
-    (0..400).for_each(|number| events.set(number.to_string(), "").unwrap());
-    events.remove_prefix("1").unwrap();
-    store.compact().unwrap();
-    store.backup("/backup").unwrap();
-    store.close().unwrap();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
-    aryavarth::restore("/backup", "/restored", &options, |_| {}).unwrap();
-    for directory in ["/store", "/backup", "/restored"].map(Path::new) {
-        assert_eq!(disk.contents(&directory.join("segments/manifest"))[8], 6, "{directory:?}");
-        let store = KvStore::open_with(directory, options.clone()).unwrap();
-        assert_eq!(tag(&store, "filter"), Some(ESCAPES[1]));
-        assert_eq!(store.keyspace("events", Keyspace::ordered()).unwrap().len(), 400 - 111);
-    }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence};
 use crate::manifest::{Role, SegmentEntry};
-use crate::names::{FORMAT_VERSION, SEGMENT_MAGIC};
+use crate::names::{SEGMENT_MAGIC, SEGMENT_VERSION};
 
 /// Length of the header in bytes.
 pub const HEADER_LENGTH: u64 = 64;
@@ -22,7 +22,7 @@ pub const HEADER_LENGTH: u64 = 64;
 pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: Role) -> [u8; 64] {
     let mut out = [0; HEADER_LENGTH as usize];
     out[..8].copy_from_slice(&SEGMENT_MAGIC);
-    out[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    out[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
     out[12..16].copy_from_slice(&(role as u32).to_le_bytes());
     out[16..24].copy_from_slice(&store.to_le_bytes());
     out[24..32].copy_from_slice(&id.0.to_le_bytes());
@@ -39,7 +39,7 @@ pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: Role) -> [
 pub fn check_header(bytes: &[u8], path: &Path, store: u64, entry: &SegmentEntry) -> Result<()> {
     if bytes.get(..8) == Some(&SEGMENT_MAGIC) && bytes.len() >= 12 {
         let version = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]);
-        if version > FORMAT_VERSION && bytes.len() == 64 {
+        if version > SEGMENT_VERSION && bytes.len() == 64 {
             let checksum = crc32c::crc32c(&bytes[..60]).to_le_bytes();
             if checksum == bytes[60..] {
                 return Err(Error::NewerFormat { path: path.to_owned(), version });

@@ -10,7 +10,7 @@ use crate::ids::{SegmentId, Sequence};
 use crate::keyspaces::catalog::Catalog;
 use crate::log::Segment;
 use crate::log::reserve::{Claim, Released};
-use crate::manifest::{Manifest, Origin, Records};
+use crate::manifest::{Manifest, Origin};
 
 /// The content of the manifest.
 #[derive(Debug)]
@@ -18,21 +18,20 @@ pub(super) struct Registry {
     pub(super) by_id: BTreeMap<SegmentId, Arc<Segment>>,
     pub(super) next_segment: SegmentId,
     pub(super) origin: Origin,
-    pub(super) records: Records,
+    pub(super) has_compression: bool,
     pub(super) keyspaces: Catalog,
 }
 
 impl Segments {
-    /// Raises the format version before the first such record is written, so that older releases
-    /// refuse the store.
-    pub fn allow(&self, records: Records) -> Result<()> {
+    /// Sets the flag for compression. Call this before a dictionary is written: recovery looks for
+    /// dictionaries only in a store with the flag.
+    pub fn allow_compression(&self) -> Result<()> {
         let mut registry = self.registry();
-        let before = registry.records;
-        if before >= records {
+        if registry.has_compression {
             return Ok(());
         }
-        registry.records = records;
-        self.save_or_fence(&registry).inspect_err(|_| registry.records = before)
+        registry.has_compression = true;
+        self.save_or_fence(&registry).inspect_err(|_| registry.has_compression = false)
     }
 
     /// Passes the list of keyspaces to `read`.
@@ -46,15 +45,13 @@ impl Segments {
     /// Those of `change`, and as [`save_manifest`](Segments::save_manifest).
     pub fn change_keyspaces<T>(&self, change: impl FnOnce(&mut Catalog) -> Result<T>) -> Result<T> {
         let mut registry = self.registry();
-        let (keyspaces, records) = (registry.keyspaces.clone(), registry.records);
+        let keyspaces = registry.keyspaces.clone();
         let oldest = registry.by_id.values().map(|segment| segment.born).min();
         registry.keyspaces.forget_removed(oldest.unwrap_or(Sequence(u64::MAX)));
-        // Older releases refuse a store with keyspaces anyway.
-        registry.records = records.max(Records::WithDeadlines);
         let changed = change(&mut registry.keyspaces)
             .and_then(|changed| self.save_or_fence(&registry).map(|()| changed));
         if changed.is_err() {
-            (registry.keyspaces, registry.records) = (keyspaces, records);
+            registry.keyspaces = keyspaces;
         }
         changed
     }
@@ -105,7 +102,7 @@ impl Segments {
 
     fn manifest_of(&self, registry: &Registry) -> Manifest {
         Manifest {
-            records: registry.records,
+            has_compression: registry.has_compression,
             store: self.store,
             hash_seed: self.hash_seed.0,
             next_segment: registry.next_segment,

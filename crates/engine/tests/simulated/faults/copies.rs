@@ -119,12 +119,12 @@ fn segments_that_were_allocated_and_not_written_are_no_store() {
 fn a_copy_that_is_being_written_is_not_replaced() {
     let disk = written();
     let files = Path::new(COPY).join("unfinished-copy");
-    disk.put_file(&files.join("0000000001.log"), b"of another process");
+    disk.put_file(&files.join("0000000001.seg"), b"of another process");
     let lock = disk.lock_directory_of(&files.join("lock")).unwrap();
     for outcome in [back_up(&disk).map(drop), open_copy(&disk, Create::Never).map(drop)] {
         assert!(matches!(outcome, Err(Error::Locked { .. })), "{outcome:?}");
     }
-    assert_eq!(disk.contents(&files.join("0000000001.log")), b"of another process");
+    assert_eq!(disk.contents(&files.join("0000000001.seg")), b"of another process");
     drop(lock);
     back_up(&disk).unwrap();
     assert_eq!(open_copy(&disk, Create::Never).unwrap().len(), KEYS);

@@ -211,9 +211,9 @@ fn compaction_that_finds_no_space_leaves_no_segment_behind() {
     assert_eq!(segments, [segments[0]; 3]);
 }
 
-/// What an older release leaves: no reserve, and the little that it kept in the last segment (a megabyte, by default).
+/// A copy of a store has no reserve at first.
 #[test]
-fn a_store_that_an_older_release_has_filled_is_emptied() {
+fn a_full_store_without_a_reserve_is_emptied() {
     for segment_size in [4 << 10, 64 << 10, 4 << 20] {
         let _context = Context(|| format!("segments of {segment_size}"));
         let mut bench = Bench::new(1 << 30, tiny().segment_size(segment_size));

@@ -5,7 +5,7 @@ use aryavarth::{
     Compression, Condition, CorruptContent, Error, KvStore, Repaired, ScanStatus, verify_directory,
 };
 
-use super::{KEYS, check, compressed, key, open, options, segments, value, version};
+use super::{KEYS, check, compressed, has_compression_flag, key, open, options, segments, value};
 
 const PAGE: u64 = 4096;
 
@@ -43,7 +43,7 @@ fn a_crash_at_any_call_of_the_first_compression_loses_nothing() {
         (disk, first)
     };
     let (whole, first) = run(None);
-    assert_eq!(version(&whole), 7);
+    assert!(has_compression_flag(&whole));
     let calls = whole.trace().into_iter();
     for call in calls.filter(|call| call.number > first && call.kind != CallKind::Read) {
         let (disk, _) = run(Some(call.number));

@@ -1,4 +1,4 @@
-//! `fixtures/v7` is a store with compressed values and a trained dictionary. It must open with every later
+//! `fixtures/dictionary` is a store with compressed values and a trained dictionary. It must open with every later
 //! release of zstd.
 
 use std::fs;
@@ -9,11 +9,11 @@ use aryavarth::disk::sim::SimDisk;
 use super::{check, compressed, segments};
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v7/segments")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/dictionary/segments")
 }
 
 #[test]
-fn v7_opens_with_its_compressed_values() {
+fn a_stored_dictionary_decompresses_its_values() {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("segments")).unwrap();
     for file in fs::read_dir(folder()).unwrap().map(Result::unwrap) {
@@ -28,7 +28,7 @@ fn v7_opens_with_its_compressed_values() {
 /// How the files were made. They are not to be made again once this format is released.
 #[test]
 #[ignore = "writes into the source tree"]
-fn make_v7_fixture() {
+fn make_dictionary_fixture() {
     let disk = SimDisk::new();
     compressed(&disk).close().unwrap();
     let _ = fs::remove_dir_all(folder());

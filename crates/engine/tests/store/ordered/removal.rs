@@ -33,10 +33,8 @@ fn a_removed_range_stays_removed_and_takes_new_keys() {
         if with_checkpoint {
             store.checkpoint().unwrap();
         }
-        assert_eq!(manifest(&disk)[8], 3);
         assert_eq!(events.remove_range(key(100)..key(900)).unwrap(), 800);
         assert_eq!(events.remove_range(key(100)..key(900)).unwrap(), 0);
-        assert_eq!(manifest(&disk)[8], 5, "older releases refuse the store");
         events.set(key(500), "new").unwrap();
         let expected: Vec<_> = (0..100).chain([500]).chain(900..1000).map(key).collect();
         assert_eq!(keys(&events), expected);
