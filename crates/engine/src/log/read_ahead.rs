@@ -66,6 +66,43 @@ impl ReadAhead {
     }
 }
 
+/// Records to read in a given order, with read-ahead.
+#[derive(Debug)]
+pub struct ReadQueue<T = Location> {
+    records: Vec<T>,
+    next: usize,
+    read_ahead: ReadAhead,
+}
+
+impl<T: Copy + Into<Location>> ReadQueue<T> {
+    pub fn new(records: Vec<T>) -> ReadQueue<T> {
+        ReadQueue { records, next: 0, read_ahead: ReadAhead::default() }
+    }
+
+    pub fn in_log_order(mut records: Vec<T>) -> ReadQueue<T> {
+        records.sort_unstable_by_key(|record| (*record).into());
+        ReadQueue::new(records)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.next == self.records.len()
+    }
+
+    /// Drops the remaining records, and frees the memory.
+    pub fn clear(&mut self) {
+        *self = ReadQueue::new(Vec::new());
+    }
+
+    /// The record to read now.
+    #[inline]
+    pub fn pop(&mut self, segments: &Segments) -> Option<T> {
+        let record = *self.records.get(self.next)?;
+        self.read_ahead.reach(segments, &self.records, self.next, |record| (*record).into());
+        self.next += 1;
+        Some(record)
+    }
+}
+
 /// Starts reading the records at `places`. Ignores those whose segment was removed.
 pub fn announce(segments: &Segments, places: Vec<Location>) {
     announce_parts(segments, parts(places, MAX_DISTANCE));

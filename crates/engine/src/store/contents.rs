@@ -140,6 +140,23 @@ impl Contents {
         Ok(answer.transpose()?.flatten())
     }
 
+    /// Passes the record at `location` to `take`, with its value, if `is_wanted` accepts the record.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`], [`Error::Io`].
+    #[inline]
+    pub fn read_if<R>(
+        &self,
+        guard: &Guard,
+        location: Location,
+        is_wanted: impl Fn(&Record<'_>) -> bool,
+        mut take: impl FnMut(&Record<'_>) -> R,
+    ) -> Result<Option<R>> {
+        self.segment(location, guard).record(guard, location.offset(), |_, record| {
+            if is_wanted(record) { self.with_value(guard, record, &mut take) } else { Ok(None) }
+        })?
+    }
+
     /// The location and length of the key's record.
     pub fn find(
         &self,

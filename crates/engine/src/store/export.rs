@@ -8,7 +8,7 @@
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis};
-use crate::log::read_ahead::ReadAhead;
+use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::Contents;
@@ -23,9 +23,8 @@ pub struct Export<'a> {
     /// The moment by which keys expire.
     now: UnixMillis,
     /// Sorted by version.
-    places: Vec<Location>,
-    next: usize,
-    read_ahead: ReadAhead,
+    places: ReadQueue,
+    total: u64,
     failed: Vec<Error>,
     _keep: MaintenanceGuard<'a>,
 }
@@ -34,17 +33,15 @@ pub struct Export<'a> {
 /// `failed`. The caller holds the maintenance lock.
 fn places_by_version(
     contents: &Contents,
-    mut places: Vec<Location>,
+    places: Vec<Location>,
     failed: &mut Vec<Error>,
 ) -> Vec<Location> {
-    places.sort_unstable();
     let mut versions = Vec::with_capacity(places.len());
-    let mut read_ahead = ReadAhead::default();
-    for (next, place) in places.iter().enumerate() {
-        read_ahead.reach(&contents.segments, &places, next, |place| *place);
+    let mut places = ReadQueue::in_log_order(places);
+    while let Some(place) = places.pop(&contents.segments) {
         let guard = pin();
-        match contents.segment(*place, &guard).header(&guard, place.offset()) {
-            Ok(header) => versions.push((header.sequence(), *place)),
+        match contents.segment(place, &guard).header(&guard, place.offset()) {
+            Ok(header) => versions.push((header.sequence(), place)),
             Err(error) => failed.push(error),
         }
     }
@@ -61,26 +58,20 @@ impl Export<'_> {
         let ((places, mut failed), now) = (snapshot.locations(keyspace)?, snapshot.now());
         drop(snapshot);
         let places = places_by_version(contents, places, &mut failed);
-        let read_ahead = ReadAhead::default();
-        Ok(Export { contents, now, places, next: 0, read_ahead, failed, _keep: keep })
+        let total = places.len() as u64;
+        Ok(Export { contents, now, places: ReadQueue::new(places), total, failed, _keep: keep })
     }
 
     /// Number of keys to export.
     pub fn total(&self) -> u64 {
-        self.places.len() as u64
+        self.total
     }
 
     /// The entry at `place`, unless it had expired.
     fn read(&self, place: Location) -> Result<Option<Entry>> {
-        let guard = pin();
-        let segment = self.contents.segment(place, &guard);
-        let mut copy = |record: &Record<'_>| (self.contents.entry(record), record.expires_at);
-        let read = segment.record(&guard, place.offset(), |_, record| {
-            self.contents.with_value(&guard, record, &mut copy)
-        })??;
-        let Some((entry, expires_at)) = read else { return Ok(None) };
-        let clock = &self.contents.segments.clock;
-        Ok((!expires_at.is_some_and(|at| clock.has_passed(at, self.now))).then_some(entry))
+        let has_passed = |at| self.contents.segments.clock.has_passed(at, self.now);
+        let is_live = |record: &Record<'_>| !record.expires_at.is_some_and(has_passed);
+        self.contents.read_if(&pin(), place, is_live, |record| self.contents.entry(record))
     }
 }
 
@@ -93,10 +84,7 @@ impl Iterator for Export<'_> {
             return Some(Err(error));
         }
         loop {
-            let place = *self.places.get(self.next)?;
-            let segments = &self.contents.segments;
-            self.read_ahead.reach(segments, &self.places, self.next, |place| *place);
-            self.next += 1;
+            let place = self.places.pop(&self.contents.segments)?;
             if let Some(entry) = self.read(place).transpose() {
                 return Some(entry);
             }

@@ -14,11 +14,12 @@
 //! with all keys that share it.
 
 use crate::error::Result;
+use crate::ids::Location;
 use crate::index::{self, TableNumber};
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::read_ahead::ReadAhead;
+use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::{Contents, retry_if_file_gone};
@@ -58,9 +59,7 @@ struct Chunks {
     chunk_size: usize,
     /// `None` after the last table.
     next_table: Option<TableNumber>,
-    chunk: Vec<Turn>,
-    next_turn: usize,
-    read_ahead: ReadAhead,
+    chunk: ReadQueue<Turn>,
     /// Entries that were read but not yet returned.
     found: Vec<Result<Entry>>,
     values: Values,
@@ -93,6 +92,12 @@ struct Turn {
     table: TableNumber,
     /// The index entry of one of these keys when the chunk was loaded.
     entry: index::Entry,
+}
+
+impl From<Turn> for Location {
+    fn from(turn: Turn) -> Location {
+        turn.entry.location()
+    }
 }
 
 impl IntoIterator for &Keyspace {
@@ -169,20 +174,19 @@ impl Chunks {
             prefix: prefix.to_vec(),
             chunk_size: CHUNK.max(keyspace.state.index.len() as usize / MAX_CHUNKS),
             next_table: Some(TableNumber::FIRST),
-            chunk: Vec::new(),
-            next_turn: 0,
-            read_ahead: ReadAhead::default(),
+            chunk: ReadQueue::new(Vec::new()),
             found: Vec::new(),
             values: Values::Copied,
         }
     }
 
     fn is_at_end(&self) -> bool {
-        self.next_turn == self.chunk.len() && self.next_table.is_none()
+        self.chunk.is_empty() && self.next_table.is_none()
     }
 
     fn skip_to_end(&mut self) {
-        (self.next_turn, self.next_table) = (self.chunk.len(), None);
+        self.chunk.clear();
+        self.next_table = None;
     }
 
     /// Loads the next tables, at least one.
@@ -192,29 +196,24 @@ impl Chunks {
             return self.skip_to_end();
         };
         self.chunk.clear();
+        let mut turns = Vec::new();
         while let Some(table) = self.next_table
-            && self.chunk.len() < self.chunk_size
+            && turns.len() < self.chunk_size
         {
             let (mut entries, _) = index.entries_with_displaced(table);
             entries.sort_unstable_by_key(|entry| entry.tag());
             entries.dedup_by_key(|entry| entry.tag());
-            self.chunk.extend(entries.into_iter().map(|entry| Turn { table, entry }));
+            turns.extend(entries.into_iter().map(|entry| Turn { table, entry }));
             self.next_table = index.table_after(table);
         }
-        self.chunk.sort_unstable_by_key(|turn| turn.entry.location());
-        self.next_turn = 0;
-        self.read_ahead = ReadAhead::default();
+        self.chunk = ReadQueue::in_log_order(turns);
     }
 
-    /// Reads the keys of the next turn.
-    fn take_turn(&mut self) {
-        let Turn { table, entry } = self.chunk[self.next_turn];
+    /// Reads the keys of a turn.
+    fn take_turn(&mut self, Turn { table, entry }: Turn) {
         let KeyIndex::Hashed(index) = &self.keyspace.state.index else { return };
         let contents = self.keyspace.contents();
-        let (prefix, found, values) = (&self.prefix, &mut self.found, self.values);
-        let place = |turn: &Turn| turn.entry.location();
-        self.read_ahead.reach(&contents.segments, &self.chunk, self.next_turn, place);
-        self.next_turn += 1;
+        let Chunks { prefix, found, values, .. } = self;
         let read = retry_if_file_gone(|| {
             found.clear();
             let guard = pin();
@@ -227,17 +226,15 @@ impl Chunks {
                 found.push(Err(error));
             }
             for location in locations {
-                let segment = contents.segment(location, &guard);
-                let read = segment.record(&guard, location.offset(), |_, record| {
+                let is_shown = |record: &Record<'_>| {
                     // A key that is removed and set again during the search may be found twice.
                     let is_known = found.iter().flatten().any(|other| other.key == record.key);
                     let is_wanted = record.key.starts_with(prefix) && !is_known;
-                    let is_shown = is_wanted && !contents.is_expired(record.expires_at);
-                    let mut copy = |record: &Record<'_>| values.entry(contents, record);
-                    is_shown.then(|| contents.with_value(&guard, record, &mut copy))
-                });
-                match read.and_then(Option::transpose) {
-                    Ok(entry) => found.extend(entry.flatten().map(Ok)),
+                    is_wanted && !contents.is_expired(record.expires_at)
+                };
+                let copy = |record: &Record<'_>| values.entry(contents, record);
+                match contents.read_if(&guard, location, is_shown, copy) {
+                    Ok(entry) => found.extend(entry.map(Ok)),
                     Err(error) if error.is_gone() => return Err(error),
                     Err(error) => found.push(Err(error)),
                 }
@@ -263,10 +260,9 @@ impl Iterator for Chunks {
                 self.skip_to_end();
                 return Some(Err(error));
             }
-            if self.next_turn < self.chunk.len() {
-                self.take_turn();
-            } else {
-                self.load_chunk();
+            match self.chunk.pop(&self.keyspace.contents().segments) {
+                Some(turn) => self.take_turn(turn),
+                None => self.load_chunk(),
             }
         }
     }

@@ -97,15 +97,7 @@ impl Keyspace {
             corruption = corruption.or(unreadable);
             contents.announce(&self.state, &places, &guard);
             for location in &places {
-                let segment = contents.segment(*location, &guard);
-                let read = segment.record(&guard, location.offset(), |_, record| {
-                    if contents.is_expired(record.expires_at) {
-                        return Ok(());
-                    }
-                    let mut show = |record: &Record<'_>| show(EntryRef::of(record));
-                    contents.with_value(&guard, record, &mut show).map(drop)
-                });
-                corruption = corruption.or(read.flatten().err());
+                corruption = corruption.or(self.show_live(*location, &guard, &mut show).err());
             }
             (next, visited) = (behind, visited + places.len());
         }
@@ -163,20 +155,25 @@ impl Keyspace {
             self.locations_from(position, count.clamp(1, MAX_AT_ONCE), &guard)?;
         contents.announce(&self.state, &places, &guard);
         for location in places {
-            let (segment, offset) = (contents.segment(location, &guard), location.offset());
-            let header = segment.header(&guard, offset);
+            let header = contents.segment(location, &guard).header(&guard, location.offset());
             if header.is_ok_and(|header| header.expires() || accept(header.tag())) {
                 // A corrupt record is an error for the readers of its key.
-                let _ = segment.record(&guard, offset, |_, record| {
-                    if contents.is_expired(record.expires_at) {
-                        return Ok(());
-                    }
-                    let mut show = |record: &Record<'_>| show(EntryRef::of(record));
-                    contents.with_value(&guard, record, &mut show).map(drop)
-                });
+                let _ = self.show_live(location, &guard, &mut show);
             }
         }
         Ok(next)
+    }
+
+    /// Shows the entry at `location`, unless it has expired.
+    fn show_live(
+        &self,
+        location: Location,
+        guard: &Guard,
+        show: &mut impl FnMut(EntryRef<'_>),
+    ) -> Result<()> {
+        let contents = self.contents();
+        let is_live = |record: &Record<'_>| !contents.is_expired(record.expires_at);
+        contents.read_if(guard, location, is_live, |record| show(EntryRef::of(record))).map(drop)
     }
 
     /// As [`locations_from`], without stale records.

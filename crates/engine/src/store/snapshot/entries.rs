@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::index::{KeyHash, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::read_ahead::ReadAhead;
+use crate::log::read_ahead::ReadQueue;
 use crate::log::sections;
 use crate::reclaim::pin;
 use crate::record::Record;
@@ -37,9 +37,7 @@ pub struct FormerEntries {
     /// `None` after the last table.
     next_table: Option<TableNumber>,
     /// The entries of some tables, in the order of the log.
-    chunk: Vec<Location>,
-    next: usize,
-    read_ahead: ReadAhead,
+    chunk: ReadQueue,
     /// The hashes of keys in these tables that have changed since.
     changed: HashSet<KeyHash>,
     /// The keys with these hashes.
@@ -66,9 +64,7 @@ impl FormerEntries {
             sections: None,
             chunk_size: CHUNK.max(len as usize / MAX_CHUNKS),
             next_table: Some(TableNumber::FIRST),
-            chunk: Vec::new(),
-            next: 0,
-            read_ahead: ReadAhead::default(),
+            chunk: ReadQueue::new(Vec::new()),
             changed: HashSet::new(),
             changed_keys: BTreeSet::new(),
             is_verified: false,
@@ -85,13 +81,13 @@ impl FormerEntries {
     }
 
     /// Removes the entries from the chunk that are known to be of other sections.
-    fn skip_other_sections(&mut self) {
+    fn skip_other_sections(&self, chunk: &mut Vec<Location>) {
         let segments = &self.snapshot.contents().segments;
         if self.sections.is_none() || segments.section_of.get().is_none() {
             return;
         }
         let (mut slot, mut parts) = (None, None);
-        self.chunk.retain(|location| {
+        chunk.retain(|location| {
             if slot.replace(location.slot()) != Some(location.slot()) {
                 let segment = segments.get(*location, &pin()).cloned();
                 parts = segment.map(|it| sections::parts(segments, &it, self.sections.as_slice()));
@@ -104,11 +100,12 @@ impl FormerEntries {
     }
 
     fn is_at_end(&self) -> bool {
-        self.next == self.chunk.len() && self.changed_keys.is_empty() && self.next_table.is_none()
+        self.chunk.is_empty() && self.changed_keys.is_empty() && self.next_table.is_none()
     }
 
     fn skip_to_end(&mut self) {
-        (self.next, self.next_table) = (self.chunk.len(), None);
+        self.chunk.clear();
+        self.next_table = None;
         self.changed_keys.clear();
     }
 
@@ -128,25 +125,23 @@ impl FormerEntries {
         };
         self.chunk.clear();
         self.changed.clear();
+        let mut chunk = Vec::new();
         let mut records = Vec::new();
         while let Some(table) = self.next_table
-            && self.chunk.len() + records.len() < self.chunk_size
+            && chunk.len() + records.len() < self.chunk_size
         {
             let (entries, changes) = index.former_entries(start, table);
-            self.chunk.extend(entries.iter().map(|entry| entry.location()));
+            chunk.extend(entries.iter().map(|entry| entry.location()));
             self.changed.extend(changes.iter().map(|(hash, _)| *hash));
             records.extend(changes.into_iter().map(|(_, record)| record));
             self.next_table = index.table_after(table);
         }
-        self.chunk.sort_unstable();
-        self.skip_other_sections();
-        self.next = 0;
-        self.read_ahead = ReadAhead::default();
-        records.sort_unstable();
-        let (segments, mut read_ahead) = (&self.snapshot.contents().segments, ReadAhead::default());
-        for (number, record) in records.iter().enumerate() {
-            read_ahead.reach(segments, &records, number, |location| *location);
-            let key = self.read(*record, |record| record.key.to_vec())?;
+        chunk.sort_unstable();
+        self.skip_other_sections(&mut chunk);
+        self.chunk = ReadQueue::new(chunk);
+        let mut records = ReadQueue::in_log_order(records);
+        while let Some(record) = records.pop(&self.snapshot.contents().segments) {
+            let key = self.read(record, |record| record.key.to_vec())?;
             self.changed_keys.insert(key);
         }
         // After its end, the locations may belong to other segments.
@@ -165,11 +160,9 @@ impl FormerEntries {
         })
     }
 
-    /// Reads the next entry of the chunk. `None` if it is not shown.
-    fn read_next(&mut self) -> Result<Option<Found>> {
-        let (contents, location) = (self.snapshot.contents(), self.chunk[self.next]);
-        self.read_ahead.reach(&contents.segments, &self.chunk, self.next, |location| *location);
-        self.next += 1;
+    /// Reads an entry of the chunk. `None` if it is not shown.
+    fn read_entry(&self, location: Location) -> Result<Option<Found>> {
+        let contents = self.snapshot.contents();
         let (prefix, values, guard) = (&self.prefix, self.values, pin());
         let found = self.read(location, |record| {
             if !record.key.starts_with(prefix) {
@@ -197,8 +190,8 @@ impl FormerEntries {
 
     /// The next entry. `None` if the next key is not shown, or if there is none.
     fn step(&mut self) -> Result<Option<Entry>> {
-        if self.next < self.chunk.len() {
-            return Ok(match self.read_next()? {
+        if let Some(location) = self.chunk.pop(&self.snapshot.contents().segments) {
+            return Ok(match self.read_entry(location)? {
                 Some(Found::Entry(entry)) => Some(entry),
                 Some(Found::Changed(key)) => {
                     self.changed_keys.insert(key);

@@ -1,12 +1,10 @@
 //! Lists the records of a keyspace at the moment of a snapshot, for exports.
 
 use std::collections::{BTreeSet, HashSet};
-use std::iter::successors;
 
 use super::{FormerIndex, FormerKeyspace, Snapshot};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::index::TableNumber;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::reclaim::pin;
 use crate::store::Keyspace;
@@ -26,8 +24,7 @@ impl Snapshot {
                 locations.extend(tree.view_of(kept, &pin()).cursor(0));
             }
             (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
-                let tables = successors(Some(TableNumber::FIRST), |it| index.table_after(*it));
-                for table in tables {
+                for table in index.tables() {
                     let (entries, changes) = index.former_entries(*start, table);
                     let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
                     let (newer, unchanged): (Vec<_>, Vec<_>) =
