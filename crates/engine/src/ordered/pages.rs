@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn the_longest_run_is_found_in_any_pattern() {
-        let mut random = 1_u128;
+        let mut numbers = fastrand::Rng::with_seed(1);
         for round in 0..20_000 {
-            random = random.wrapping_mul(0xda94_2042_e4dd_58b5_da94_2042_e4dd_58b5) + 1;
+            let random = numbers.u128(..);
             let sparse = random & random.rotate_left(31);
             let free = [random, sparse, !sparse, !(sparse & random.rotate_left(77))][round % 4];
             let longest = (1..=PAGE).rev().find(|units| starts(free, *units) != 0).unwrap_or(0);
@@ -153,14 +153,14 @@ mod tests {
     fn units_are_never_given_to_two_and_all_come_back() {
         let mut pages = Pages::default();
         pages.give(0, 5 * PAGE + 70);
-        let (mut taken, mut random) = (Vec::new(), 7_u32);
+        let mut taken = Vec::new();
+        let mut random = fastrand::Rng::with_seed(7);
         for _ in 0..20_000 {
-            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            if random >> 31 == 0 {
-                let units = 1 + (random >> 8) % 40;
+            if random.bool() {
+                let units = random.u32(1..=40);
                 taken.extend(pages.take(units).map(|first| (first, units)));
             } else if !taken.is_empty() {
-                let (first, units) = taken.swap_remove((random >> 8) as usize % taken.len());
+                let (first, units) = taken.swap_remove(random.usize(..taken.len()));
                 pages.give(first, units);
             }
             let used: u32 = taken.iter().map(|(_, units)| units).sum();

@@ -55,16 +55,6 @@ fn live_bytes(tree: &Tree) -> u64 {
     32 * (writer.arena.used() - writer.garbage.units(&writer.arena))
 }
 
-/// A generator with the same numbers in each run.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        ((u128::from(self.0 ^ self.0 >> 29) * u128::from(end)) >> 64) as u64
-    }
-}
-
 /// Key number `number` of a kind.
 type Keys = fn(u64) -> Vec<u8>;
 

@@ -120,11 +120,10 @@ impl Keys {
     fn read(&self, store: &KvStore, reader: usize, stop: &AtomicBool) -> u64 {
         let mut newest = BTreeMap::new();
         let mut reads = 0;
-        let mut state = reader as u64 + 1;
+        let mut random = fastrand::Rng::with_seed(reader as u64);
         while !stop.load(Ordering::Relaxed) {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let (writer, number) =
-                ((state >> 33) as usize % WRITERS, (state >> 40) as usize % KEYS_A_WRITER);
+            let writer = random.usize(..WRITERS);
+            let number = random.usize(..KEYS_A_WRITER);
             let progress = &self.progress[writer][number];
             let key = key(writer, number);
             let before = progress.done.load(Ordering::SeqCst);

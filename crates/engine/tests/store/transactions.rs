@@ -25,17 +25,6 @@ fn number(value: Option<Vec<u8>>) -> Option<u64> {
     value.map(|bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
-/// A few numbers that look random.
-fn random(seed: u64) -> impl FnMut(u64) -> u64 {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    move |below| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state % below
-    }
-}
-
 /// A request as a transaction that reads the key and writes it.
 fn run(store: &KvStore, keyspace: &Keyspace, key: u64, request: Request) -> Answer {
     let done: Result<Answer> = store.transaction(|tx| {
@@ -61,10 +50,10 @@ fn transactions_on_single_keys_are_linearizable() {
             for client in 0..THREADS {
                 let (calls, ordered) = (&calls, &ordered);
                 scope.spawn(move || {
-                    let mut random = random(client + 1);
+                    let mut random = fastrand::Rng::with_seed(client);
                     for round in 0..150 {
-                        let (key, value) = (random(4), client << 32 | round);
-                        let request = match random(6) {
+                        let (key, value) = (random.u64(..4), client << 32 | round);
+                        let request = match random.u64(..6) {
                             0 => Request::Read,
                             1 => Request::Set(value),
                             2 => Request::Remove,
@@ -104,9 +93,9 @@ fn transactions_over_several_keyspaces_keep_the_sum() {
             let writers: Vec<_> = (0..THREADS)
                 .map(|thread| {
                     scope.spawn(move || {
-                        let mut random = random(thread + 1);
+                        let mut random = fastrand::Rng::with_seed(thread);
                         for _ in 0..100 {
-                            let (from, to) = (random(KEYS), random(KEYS));
+                            let (from, to) = (random.u64(..KEYS), random.u64(..KEYS));
                             let moved: Result<()> = store.transaction(|tx| {
                                 // The sum is right even in a run that will be repeated.
                                 assert_eq!(sum(tx)?, KEYS * 100);

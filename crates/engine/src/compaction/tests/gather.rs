@@ -248,11 +248,8 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
 fn writes_and_maintenance_between_the_steps_lose_nothing() {
     for seed in 0..4_u64 {
         let mut bench = Bench::filled(options(4 << 10), 12, 24);
-        let mut state = seed;
-        let mut below = |most: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 33) as usize % most
-        };
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut below = |end: usize| random.usize(..end);
         for round in 24..150 {
             bench.step(Effort::Idle);
             let (collection, number) = (below(12), below(round));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use super::*;
 use crate::reclaim::collect;
 
@@ -85,7 +87,7 @@ fn chunks_are_returned_after_a_snapshot_and_after_removes() {
 fn keys_and_moved_records_are_found_while_nodes_move() {
     const KEYS: u64 = 400_000;
     let (tree, mut log) = with_gaps(KEYS);
-    let (mut random, mut moved) = (Random(11), BTreeMap::new());
+    let (mut random, mut moved) = (Rng::with_seed(11), BTreeMap::new());
     let relocate = |tree: &Tree, log: &mut Log, number: u64| {
         let old = tree.view(&pin()).find(&key(number), log).unwrap().unwrap();
         let new = log.append(&key(number));
@@ -97,19 +99,19 @@ fn keys_and_moved_records_are_found_while_nodes_move() {
         steps += 1;
         assert!(steps < 100_000, "it does not end");
         for _ in 0..10 {
-            let number = random.below(KEYS);
+            let number = random.u64(..KEYS);
             moved.insert(number, relocate(&tree, &mut log, number));
         }
         if steps % 20 == 0 {
             let snapshot = tree.snapshot();
             assert!(!tree.gather(20, TOLERATED), "copies would need more memory");
-            let number = random.below(KEYS);
+            let number = random.u64(..KEYS);
             // Copies the leaf, so the snapshot has another one.
             insert(&tree, &mut log, &key(number));
             let new = relocate(&tree, &mut log, number);
             moved.insert(number, new);
             assert_eq!(tree.view(&pin()).find(&key(number), &log), Ok(Some(new)));
-            let other = random.below(KEYS);
+            let other = random.u64(..KEYS);
             let new = relocate(&tree, &mut log, other);
             moved.insert(other, new);
             assert!(snapshot.view(&pin()).contains(&key(other), new) || other == number);

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use fastrand::Rng;
+
 use super::*;
 
 type Model = BTreeMap<Vec<u8>, Location>;
 
-fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Random, key: Keys, numbers: u64) {
+fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, numbers: u64) {
     let guard = pin();
     let view = tree.view(&guard);
     assert_eq!(view.len(), model.len() as u64);
@@ -14,7 +16,7 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Random, key: Keys
     let mut cursor = view.cursor(u64::MAX);
     assert!(std::iter::from_fn(|| cursor.previous()).eq(model.values().rev().copied()));
     for _ in 0..20 {
-        let mut keys = [key(random.below(numbers)), key(random.below(numbers))];
+        let mut keys = [key(random.u64(..numbers)), key(random.u64(..numbers))];
         keys.sort();
         let [from, to] = &keys;
         assert_eq!(view.find(from, log), Ok(model.get(from).copied()));
@@ -48,35 +50,35 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Random, key: Keys
 }
 
 /// Drains chunks, although the tree is small, and moves some nodes out of them.
-fn gather(tree: &Tree, random: &mut Random) {
+fn gather(tree: &Tree, random: &mut Rng) {
     let mut writer = tree.writer();
     if !writer.arena.is_draining() {
         let root = writer.published.1;
         writer.arena.drain(root);
     }
     drop(writer);
-    tree.gather(1 + random.below(40) as usize, 0);
+    tree.gather(random.usize(1..=40), 0);
 }
 
 /// Random batches of changes, mostly inserts or mostly removes in turns.
 fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
     let (tree, mut log, mut model) = (Tree::new(), Log::default(), Model::new());
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     for number in 0..batches {
         let mut batch = tree.batch();
         let mut next = model.clone();
         let inserts = if number / 60 % 2 == 0 { 7 } else { 2 };
-        for _ in 0..random.below(60) {
-            let key = key(random.below(numbers));
-            if random.below(10) < inserts {
+        for _ in 0..random.u64(..60) {
+            let key = key(random.u64(..numbers));
+            if random.u64(..10) < inserts {
                 let location = log.append(&key);
                 assert_eq!(batch.insert(&key, location, &log), Ok(next.insert(key, location)));
             } else {
                 assert_eq!(batch.remove(&key, &log), Ok(next.remove(&key)));
             }
         }
-        if random.below(16) == 0 {
-            let mut keys = [key(random.below(numbers)), key(random.below(numbers))];
+        if random.u64(..16) == 0 {
+            let mut keys = [key(random.u64(..numbers)), key(random.u64(..numbers))];
             keys.sort();
             let [from, to] = &keys;
             let before = next.len();
@@ -84,22 +86,22 @@ fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
             let removed = batch.remove_range(&**from..&**to, &log);
             assert_eq!(removed, Ok((before - next.len()) as u64));
         }
-        if random.below(8) == 0 {
+        if random.u64(..8) == 0 {
             continue;
         }
         batch.commit();
         model = next;
-        let moved = random.below(1 + model.len() as u64) as usize;
+        let moved = random.usize(..=model.len());
         if let Some((key, old)) = model.iter_mut().nth(moved) {
             let new = log.append(key);
             assert!(tree.relocate(key, *old, new));
             assert!(!tree.relocate(key, *old, new));
             *old = new;
         }
-        if random.below(3) == 0 {
+        if random.u64(..3) == 0 {
             gather(&tree, &mut random);
         }
-        if random.below(10) == 0 {
+        if random.u64(..10) == 0 {
             compare(&tree, &log, &model, &mut random, key, numbers);
             check(&tree, &log);
         }
@@ -143,7 +145,7 @@ fn a_loaded_tree_is_equal() {
             loader.finish();
             for tree in [tree, copy] {
                 check(&tree, &log);
-                compare(&tree, &log, &model, &mut Random(1), key, count);
+                compare(&tree, &log, &model, &mut Rng::with_seed(1), key, count);
                 (count..count + 200).for_each(|number| _ = insert(&tree, &mut log, &key(number)));
                 check(&tree, &log);
             }

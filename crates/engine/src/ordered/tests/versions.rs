@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 
+use fastrand::Rng;
+
 use super::*;
 
 fn locations(view: View<'_>) -> Vec<Location> {
@@ -11,12 +13,12 @@ fn locations(view: View<'_>) -> Vec<Location> {
 
 #[test]
 fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
-    let (tree, mut log, mut random) = (Tree::new(), Log::default(), Random(5));
+    let (tree, mut log, mut random) = (Tree::new(), Log::default(), Rng::with_seed(5));
     let mut snapshots = Vec::new();
     for round in 0..12_000 {
-        let key = (random.below(3_000) as u32).to_be_bytes();
+        let key = random.u32(..3_000).to_be_bytes();
         let mut batch = tree.batch();
-        match random.below(3) {
+        match random.u64(..3) {
             0 => _ = batch.remove(&key, &log).unwrap(),
             _ => _ = batch.insert(&key, log.append(&key), &log).unwrap(),
         }
@@ -32,7 +34,7 @@ fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
             snapshots.push((snapshot, seen));
         }
         if round % 700 == 0 && snapshots.len() > 3 {
-            snapshots.remove(random.below(snapshots.len() as u64) as usize);
+            snapshots.remove(random.usize(..snapshots.len()));
         }
         if round % 400 == 0 {
             for (snapshot, seen) in &snapshots {
@@ -125,11 +127,11 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
                 }
             });
         }
-        let mut random = Random(3);
+        let mut random = Rng::with_seed(3);
         let mut batches = 0;
         while batches < 20_000 || reads.load(Ordering::Relaxed) < 200 {
             batches += 1;
-            let (from, to) = (random.below(KEYS.into()) as u32, random.below(KEYS.into()) as u32);
+            let (from, to) = (random.u32(..KEYS), random.u32(..KEYS));
             if from == to {
                 continue;
             }

@@ -179,12 +179,8 @@ pub fn collisions() -> Vec<Step> {
 /// A longer mix of all, chosen by a fixed series of numbers.
 pub fn long(steps: usize, seed: u64) -> Vec<Step> {
     let mut script = Script::new();
-    let mut state = seed;
-    let mut below = |most: usize| {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        ((state >> 33) as usize) % most
-    };
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut below = |end: usize| random.usize(..end);
     for _ in 0..steps {
         let (number, length) = (below(12), [3, 40, 200, 900][below(4)]);
         match below(27) {

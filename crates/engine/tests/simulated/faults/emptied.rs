@@ -25,13 +25,8 @@ fn key(number: usize) -> String {
 
 /// The numbers below `count` in a random order.
 fn shuffled(count: usize) -> Vec<usize> {
-    let mut state = 7_u64;
     let mut numbers: Vec<usize> = (0..count).collect();
-    for last in (1..count).rev() {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        numbers.swap(last, (state >> 33) as usize % (last + 1));
-    }
+    fastrand::Rng::with_seed(7).shuffle(&mut numbers);
     numbers
 }
 
