@@ -20,6 +20,7 @@ use aryavarth::disk::sim::Reads;
 use aryavarth::{Compression, Durability, Maintenance};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+use std::cell::Cell;
 use std::time::Duration;
 
 use harness::{Harness, Machine, Setup};
@@ -59,14 +60,18 @@ fn setup() -> impl Strategy<Value = Setup> {
     )
 }
 
-fn run(machine: fn(Reads) -> Machine, adjust: fn(Setup) -> Setup, cases: u32, operations: usize) {
+fn runner(cases: u32) -> TestRunner {
     let mut config = Config { failure_persistence: None, ..Config::default() };
     // The usual variable asks for more (or fewer) than every run of the tests can afford.
     if std::env::var_os("PROPTEST_CASES").is_none() {
         config.cases = cases;
     }
-    let operations = prop::collection::vec(operation::operation(), 1..operations);
     TestRunner::new(config)
+}
+
+fn run(machine: fn(Reads) -> Machine, adjust: fn(Setup) -> Setup, cases: u32, operations: usize) {
+    let operations = prop::collection::vec(operation::operation(), 1..operations);
+    runner(cases)
         .run(&(setup(), operations), |(setup, operations)| {
             let mut harness = Harness::open(machine(setup.reads), adjust(setup));
             for operation in &operations {
@@ -93,4 +98,22 @@ fn agrees_with_a_map_if_hashes_collide_and_sets_are_blind() {
 #[test]
 fn agrees_with_a_map_on_the_real_disk() {
     run(|_| Machine::real(), |setup| setup, 15, 60);
+}
+
+/// In the other runs, an expiry or a cleared keyspace soon makes the live bytes unknown.
+#[test]
+fn counts_the_live_bytes_of_compressed_values() {
+    let operations = prop::collection::vec(operation::countable_operation(), 60);
+    let has_compressed = Cell::new(false);
+    let outcome = runner(30).run(&(setup(), operations), |(setup, operations)| {
+        let setup =
+            Setup { compression: Compression::Always, maintenance: Maintenance::Manual, ..setup };
+        let mut harness = Harness::open(Machine::simulated(setup.reads), setup);
+        operations.iter().for_each(|operation| harness.perform(operation));
+        harness.perform(&Operation::Iterate);
+        has_compressed.set(has_compressed.get() || harness.has_compressed());
+        Ok(())
+    });
+    outcome.unwrap_or_else(|error| panic!("{error}"));
+    assert!(has_compressed.get(), "no run has compressed a value");
 }

@@ -1,5 +1,7 @@
 //! Performs operations on a store and on the reference, and compares.
 
+use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -7,8 +9,8 @@ use std::time::Duration;
 use aryavarth::disk::sim::{CrashPlan, Reads, SimDisk};
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{
-    Compression, Durability, Entry, Error, Expected, Keyspace, KvStore, Maintenance, Options,
-    Result, SetOptions, SetOutcome, UnixMillis, WriteBatch,
+    Compression, Durability, Entry, Error, Expected, Keyspace, KvStore, LogOperation, LogRecord,
+    Maintenance, Options, Result, SetOptions, SetOutcome, UnixMillis, WriteBatch,
 };
 
 use super::operation::{
@@ -450,15 +452,49 @@ impl Harness {
         );
         let stats = self.store.stats();
         assert!(stats.stale_bytes <= stats.log_bytes, "{stats:?}");
-        if let (Some(bytes), Maintenance::Manual) =
-            (self.reference.record_bytes(), self.setup.maintenance)
+        if self.setup.maintenance == Maintenance::Manual
+            && let Some(entries) = self.reference.counted_entries()
         {
-            match stats.compressed_bytes {
-                0 => assert_eq!(stats.live_bytes, bytes, "{stats:?}"),
-                // The model lacks the compressed sizes, and the dictionaries, which are live.
-                compressed => assert!(stats.live_bytes <= bytes + compressed, "{bytes} {stats:?}"),
-            }
+            let plain = |entry: &Entry| (28 + entry.key.len() + entry.value.len()) as u64;
+            let bytes = match stats.compressed_bytes {
+                0 => entries.map(|entry| plain(entry).next_multiple_of(8)).sum(),
+                _ => self.stored_bytes(entries),
+            };
+            assert_eq!(stats.live_bytes, bytes, "{stats:?}");
         }
+    }
+
+    /// Reads the log, and adds up the records of `entries` and the dictionaries.
+    fn stored_bytes<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> u64 {
+        // A copy, as the open store holds the lock.
+        let mut directory = self.store.directory().to_owned();
+        let copy = match &self.machine {
+            Machine::Simulated(disk) => {
+                Machine::Simulated(disk.crashed_image(CrashPlan::KillProcess))
+            }
+            Machine::Real(_) => {
+                let copy = Machine::real();
+                directory = copy.path("copy");
+                copy_directory(self.store.directory(), &directory);
+                copy
+            }
+        };
+        let mut lengths = HashMap::new();
+        let mut dictionaries = 0;
+        let count = |record: LogRecord| {
+            match record.operation {
+                LogOperation::Dictionary => dictionaries += record.length,
+                _ => _ = lengths.insert(record.sequence, record.length),
+            }
+            ControlFlow::Continue(())
+        };
+        aryavarth::read_log(directory, &Options::tiny().disk(copy.disk()), count).unwrap();
+        dictionaries + entries.map(|entry| lengths[&entry.version]).sum::<u64>()
+    }
+
+    /// Whether a segment has compressed values.
+    pub fn has_compressed(&self) -> bool {
+        self.store.stats().compressed_bytes > 0
     }
 
     /// Compares what only ordered keyspaces can do.

@@ -196,3 +196,21 @@ pub fn operation() -> impl Strategy<Value = Operation> {
         3 => Just(Operation::PowerCut),
     ]
 }
+
+/// Those after which the reference still knows the live records, with values that are worth compressing.
+pub fn countable_operation() -> impl Strategy<Value = Operation> {
+    let long = (any::<u8>(), 300..1000usize).prop_map(|(fill, length)| Value { fill, length });
+    let value = prop_oneof![4 => long, 1 => value()];
+    prop_oneof![
+        30 => (key(), value).prop_map(|(key, value)| Operation::Set(key, value)),
+        4 => key().prop_map(Operation::Remove),
+        4 => Just(Operation::Compact),
+        2 => Just(Operation::Checkpoint),
+        2 => Just(Operation::Iterate),
+        1 => (0..KEYSPACES.len()).prop_map(Operation::UseKeyspace),
+        1 => Just(Operation::Backup),
+        1 => Just(Operation::Reopen),
+        2 => Just(Operation::Kill),
+        1 => Just(Operation::PowerCut),
+    ]
+}

@@ -105,12 +105,9 @@ impl Reference {
         self.entries().len() as u64
     }
 
-    /// The bytes of the records of all keys, if it can be known.
-    pub fn record_bytes(&self) -> Option<u64> {
-        let length = |entry: &Entry| (28 + entry.key.len() + entry.value.len()).next_multiple_of(8);
-        let all = self.keyspaces.iter().flat_map(BTreeMap::values);
-        let all = all.map(|entry| length(entry) as u64);
-        (!self.is_size_unknown).then(|| all.sum())
+    /// The entries of all keyspaces, if the store must count exactly their records as live.
+    pub fn counted_entries(&self) -> Option<impl Iterator<Item = &Entry>> {
+        (!self.is_size_unknown).then(|| self.keyspaces.iter().flat_map(BTreeMap::values))
     }
 }
 
