@@ -40,6 +40,27 @@ fn small_segments_are_merged_and_then_there_are_few() {
     assert_eq!(store.len(), 12);
 }
 
+/// The writer fills two segments for each one that compaction rewrites.
+#[test]
+fn a_compaction_ends_beside_a_faster_writer_and_the_next_one_catches_up() {
+    let store = open(&SimDisk::new()).unwrap();
+    let fill_segments = |count: u8| (0..count).for_each(|it| store.set("key", [it; 3000]).unwrap());
+    fill_segments(10);
+    let mut rewritten = 0;
+    let outrun = |_| {
+        rewritten += 1;
+        // The second pass also rewrites what was written during the first.
+        assert!(rewritten <= 10 + 20, "compaction chases the writer");
+        fill_segments(2);
+    };
+    store.compact_with(outrun).unwrap();
+    let behind = store.stats();
+    assert!(behind.segments > 20 && behind.compaction_debt > 0, "{behind:?}");
+    store.compact().unwrap();
+    assert_eq!(store.stats().stale_bytes, 0);
+    assert_eq!(store.get("key").unwrap().unwrap(), [1; 3000]);
+}
+
 #[test]
 fn urgency_is_from_the_trigger_to_where_half_is_stale() {
     let urgency = |stale, trigger| urgency(stale, 1000, trigger);

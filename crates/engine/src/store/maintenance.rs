@@ -41,6 +41,9 @@ impl KvStore {
     /// Rewrites all segments with stale data, within the budget of the options. Also brings the
     /// records of ordered keyspaces together in the order of their keys, so that ranges read neighbours.
     ///
+    /// Writes continue, and never wait for compaction. If they are faster, the call still ends, and
+    /// leaves their stale data: see [`Stats::compaction_debt`].
+    ///
     /// # Errors
     /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
     pub fn compact(&self) -> Result<Compacted> {

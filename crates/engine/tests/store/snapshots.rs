@@ -2,7 +2,6 @@
 
 // The tests measure times of the real machine.
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
@@ -92,24 +91,13 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
         store.write(&batch).unwrap();
     };
     (0..KEYS).for_each(|key| move_one(key, key, 0));
-    // Without a limit, the writer may fill such small segments faster than compaction removes them.
-    let allowed_writes = AtomicU64::new(0);
-    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut round = 0;
-            while !is_done.load(Ordering::Relaxed) {
-                if round >= allowed_writes.load(Ordering::Relaxed) {
-                    std::thread::yield_now();
-                    continue;
-                }
-                round += 1;
-                move_one(round % KEYS, round % KEYS, round % 1000);
-            }
+        // The work is fixed, as nothing slows a writer that is faster than compaction.
+        let writer = scope.spawn(|| {
+            (0..50_000).for_each(|round| move_one(round % KEYS, round % KEYS, round % 1000));
         });
         let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<u64>().unwrap();
-        for round in 0..200 {
-            allowed_writes.fetch_add(1000, Ordering::Relaxed);
+        for round in (0..).take_while(|round| *round < 200 || !writer.is_finished()) {
             let snapshot = store.snapshot().unwrap();
             assert_eq!(snapshot.len(&store).unwrap(), KEYS);
             if round % 20 == 0 {
@@ -123,7 +111,6 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
             let one = |keyspace| number(snapshot.get(keyspace, &key).unwrap().unwrap());
             assert_eq!(one(&store) + one(&ordered), 2000);
         }
-        is_done.store(true, Ordering::Relaxed);
     });
 }
 
