@@ -280,16 +280,17 @@ pub fn anything_expires(segments: &Segments) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
+    use aryavarth_testkit::eventually;
+
+    use crate::disk::sim::SimDisk;
     use crate::{Keyspace, KvStore, Maintenance, Options, UnixMillis, WriteBatch};
 
-    /// Calls `is_done` until it returns true, for at most 5 seconds.
-    fn wait_until(is_done: impl Fn() -> bool) -> bool {
-        (0..500).any(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            is_done()
-        })
+    fn open(disk: &SimDisk, maintenance: Maintenance) -> KvStore {
+        let options = Options::default().maintenance(maintenance).disk(Arc::new(disk.clone()));
+        KvStore::open_with("/store", options).unwrap()
     }
 
     /// Writes a key that lasts, and 1000 that expire at `deadline`.
@@ -304,29 +305,26 @@ mod tests {
 
     #[test]
     fn keys_leave_the_count_soon_after_they_expire() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = KvStore::open(directory.path()).unwrap();
+        let disk = SimDisk::new();
+        let store = open(&disk, Maintenance::Background);
         fill(&store, UnixMillis(store.now().0 + 300));
-        // Redis removes them within a tenth of a second; the machine may be busy.
-        assert!(wait_until(|| store.len() == 1), "{} keys", store.len());
+        disk.advance(Duration::from_millis(400));
+        eventually("the keys are removed", || store.len() == 1);
     }
 
     #[test]
     fn keys_that_expire_soon_are_removed_without_a_sweep() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = Options::default().maintenance(Maintenance::Manual);
-        let store = KvStore::open_with(directory.path(), options).unwrap();
+        let disk = SimDisk::new();
+        let store = open(&disk, Maintenance::Manual);
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
         // From now on, deadlines are noted.
         store.core().expirer.remove_due();
         for keyspace in [&*store, &ordered] {
             fill(keyspace, UnixMillis(store.now().0 + 300));
             assert_eq!(keyspace.len(), 1001);
-            let is_removed = wait_until(|| {
-                store.core().expirer.remove_due();
-                keyspace.len() == 1
-            });
-            assert!(is_removed, "{} keys", keyspace.len());
+            disk.advance(Duration::from_millis(400));
+            store.core().expirer.remove_due();
+            assert_eq!(keyspace.len(), 1);
         }
     }
 }

@@ -291,14 +291,10 @@ mod tests {
 
     /// Pins and unpins until `done`, as the collector frees in steps.
     fn churn_until(done: impl Fn() -> bool) {
-        for _ in 0..100_000 {
-            if done() {
-                return;
-            }
-            defer(&pin(), || ());
-            thread::yield_now();
-        }
-        panic!("nothing was reclaimed");
+        aryavarth_testkit::eventually("everything is reclaimed", || {
+            (0..1_000).for_each(|_| defer(&pin(), || ()));
+            done()
+        });
     }
 
     #[test]

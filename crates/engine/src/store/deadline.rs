@@ -458,11 +458,7 @@ mod tests {
         let appender = store.core().log_end.lock();
         std::thread::scope(|scope| {
             let change = scope.spawn(|| store.expire_in("film", DAY));
-            let is_compared = |_| {
-                std::thread::sleep(Duration::from_millis(1));
-                segment.holds() > holds
-            };
-            assert!((0..10_000).any(is_compared));
+            aryavarth_testkit::eventually("the value is compared", || segment.holds() > holds);
             drop(appender);
             assert!(change.join().unwrap().unwrap());
         });

@@ -54,6 +54,7 @@ fn a_snapshot_is_a_state_that_the_store_had() {
     thread::scope(|scope| {
         scope.spawn(|| write_until(&stopped, &store));
         let _stop = Stop(&stopped);
+        aryavarth_testkit::eventually("the writer has begun", || !store.is_empty());
         let mut newest = 0;
         for _ in 0..100 {
             let snapshot = KvStore::open_with(directory.path(), Options::default().snapshot());

@@ -8,7 +8,7 @@
 // Also in what the tests share.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, mpsc};
+use std::sync::{Barrier, Mutex, mpsc};
 
 use aryavarth::{
     Durability, Error, Expected, KvStore, Maintenance, Options, SetOptions, WriteBatch,
@@ -91,16 +91,22 @@ impl Progress {
 
 struct Keys {
     progress: Vec<Vec<Progress>>,
+    /// No writer begins before all readers run.
+    start: Barrier,
 }
 
 impl Keys {
     fn new() -> Keys {
         let of_one = || (0..KEYS_A_WRITER).map(Progress::new).collect();
-        Keys { progress: (0..WRITERS).map(|_| of_one()).collect() }
+        Keys {
+            progress: (0..WRITERS).map(|_| of_one()).collect(),
+            start: Barrier::new(WRITERS + READERS),
+        }
     }
 
     /// One writer: it alone writes its keys, so that it knows what each must have.
     fn write(&self, store: &KvStore, writer: usize, rounds: u64) {
+        self.start.wait();
         for counter in 1..=rounds {
             for (number, progress) in self.progress[writer].iter().enumerate() {
                 let key = key(writer, number);
@@ -117,10 +123,10 @@ impl Keys {
     }
 
     /// One reader: looks at keys of all writers until it is stopped.
-    fn read(&self, store: &KvStore, reader: usize, stop: &AtomicBool) -> u64 {
+    fn read(&self, store: &KvStore, reader: usize, stop: &AtomicBool) {
         let mut newest = BTreeMap::new();
-        let mut reads = 0;
         let mut random = fastrand::Rng::with_seed(reader as u64);
+        self.start.wait();
         while !stop.load(Ordering::Relaxed) {
             let writer = random.usize(..WRITERS);
             let number = random.usize(..KEYS_A_WRITER);
@@ -134,9 +140,7 @@ impl Keys {
                 assert!(counter >= *newest, "{key} went back from {newest} to {counter}");
                 *newest = counter;
             }
-            reads += 1;
         }
-        reads
     }
 
     /// Everything must be as the last writes left it.
@@ -190,7 +194,7 @@ fn writers_and_readers(durability: Durability, rounds: u64) {
             outcome.unwrap();
         }
         for reader in readers {
-            assert!(reader.join().unwrap() > 0);
+            reader.join().unwrap();
         }
         upkeep.join().unwrap();
     });

@@ -1,23 +1,16 @@
 //! Files that somebody deletes under an open store: it stops to acknowledge writes, as they would be lost.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use aryavarth::{Error, KvStore};
+use aryavarth_testkit::eventually_some;
 
 fn assert_noticed(delete: impl FnOnce(&Path)) {
     let scratch = tempfile::tempdir().unwrap();
     let store = KvStore::open(scratch.path().join("store")).unwrap();
     store.set("key", "value").unwrap();
     delete(&scratch.path().join("store"));
-    let begun = Instant::now();
-    let refused = loop {
-        if let Err(error) = store.set("key", "other") {
-            break error;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(30), "writes are still acknowledged");
-        std::thread::sleep(Duration::from_millis(50));
-    };
+    let refused = eventually_some("a write is refused", || store.set("key", "other").err());
     // The next file may be missed before the check comes to it.
     let is_noticed = matches!(&refused, Error::Fenced { cause } if cause.contains("deleted"));
     assert!(is_noticed || matches!(refused, Error::Io { .. }), "{refused}");

@@ -440,9 +440,10 @@ fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
         bench.wait_for_bytes(start + 2 + 6);
         give_time();
         bench.gate().set(false);
-        for outcome in [written.join().unwrap(), refused.join().unwrap()] {
-            assert!(matches!(outcome, Err(Error::OutcomeUnknown { .. })), "{outcome:?}");
-        }
+        assert!(written.join().unwrap().unwrap_err().is_outcome_unknown());
+        // It writes nothing, so no event shows that it has begun. If it begins late, it finds the fence.
+        let error = refused.join().unwrap().unwrap_err();
+        assert!(matches!(error, Error::OutcomeUnknown { .. } | Error::Fenced { .. }), "{error}");
         assert!(other.join().unwrap().unwrap_err().is_outcome_unknown());
     });
     assert_eq!(bench.store.get("k").unwrap(), None);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CallKind, SimDisk};
 use aryavarth::{KvStore, Options, SetOptions, UnixMillis};
+use aryavarth_testkit::eventually;
 
 fn open(disk: &SimDisk) -> KvStore {
     KvStore::open_with("/store", Options::default().disk(Arc::new(disk.clone()))).unwrap()
@@ -21,12 +22,7 @@ fn open_with_a_key(disk: &SimDisk) -> KvStore {
     store.set("lasting", "1").unwrap();
     let before = renames(disk);
     store.set_with("key", "1", SetOptions::new().expire_in(Duration::from_millis(900))).unwrap();
-    for _ in 0..1000 {
-        if renames(disk) > before {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("the clock is recorded", || renames(disk) > before);
     store
 }
 
@@ -50,9 +46,7 @@ fn after_a_kill_and_a_clock_that_jumps_back() {
 #[test]
 fn a_clean_end_leaves_no_lead() {
     let disk = SimDisk::new();
-    let store = open(&disk);
-    store.set_with("key", "1", SetOptions::new().expire_in(Duration::from_secs(60))).unwrap();
-    std::thread::sleep(Duration::from_millis(600));
+    let store = open_with_a_key(&disk);
     store.close().unwrap();
     let store = open(&disk);
     assert_eq!(store.now(), disk.wall_clock());

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::{PanickingDisk, SimDisk};
 use aryavarth::{Durability, Error, KvStore, Options, Result, WriteBatch};
+use aryavarth_testkit::{TIMEOUT, eventually_some};
 
 const DIRECTORY: &str = "/store";
-/// Who has no answer by then hangs.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn machine() -> PanickingDisk {
     PanickingDisk::new(Arc::new(SimDisk::new()))
@@ -30,11 +29,9 @@ fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>>
 
 /// Writes until that is refused, and says with what.
 fn refusal(store: &KvStore) -> Error {
-    let refused = (0..2000).find_map(|_| {
-        std::thread::sleep(Duration::from_millis(10));
+    eventually_some("a write is refused", || {
         write(store, "writer", "later").recv_timeout(TIMEOUT).expect("a write hangs").err()
-    });
-    refused.expect("writes are taken though a thread is gone")
+    })
 }
 
 fn check_after_panic(disk: &PanickingDisk, store: KvStore, thread: &str) {

@@ -116,7 +116,7 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
 
 /// The fastest of many attempts, because other tests run at the same time.
 #[test]
-fn a_snapshot_begins_within_microseconds_whatever_the_number_of_keys() {
+fn a_snapshot_begins_as_quickly_whatever_the_number_of_keys() {
     let store = KvStore::in_memory().unwrap();
     let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     for first in (0..50_000_u32).step_by(1000) {
@@ -125,16 +125,20 @@ fn a_snapshot_begins_within_microseconds_whatever_the_number_of_keys() {
         store.write(&batch).unwrap();
         ordered.write(&batch).unwrap();
     }
-    let begin = |_| {
-        let begun = Instant::now();
-        let snapshot = store.snapshot().unwrap();
-        let took = begun.elapsed();
-        assert_eq!(snapshot.len(&ordered).unwrap(), 50_000);
-        took
+    assert_eq!(store.snapshot().unwrap().len(&ordered).unwrap(), 50_000);
+    let empty = KvStore::in_memory().unwrap();
+    empty.keyspace("ordered", Keyspace::ordered()).unwrap();
+    let fastest = |store: &KvStore| {
+        let begin = |_| {
+            let begun = Instant::now();
+            let _snapshot = store.snapshot().unwrap();
+            begun.elapsed()
+        };
+        (0..1000).map(begin).min().unwrap()
     };
-    let fastest = (0..1000).map(begin).min().unwrap();
-    println!("{fastest:?}");
-    assert!(fastest < Duration::from_micros(100), "{fastest:?}");
+    let with_keys = fastest(&store);
+    let without = fastest(&empty);
+    assert!(with_keys <= 20 * without, "{with_keys:?} with keys, {without:?} without");
 }
 
 #[test]

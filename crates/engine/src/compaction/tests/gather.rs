@@ -327,10 +327,6 @@ fn a_failure_of_any_call_loses_nothing() {
 fn the_maintenance_thread_gathers() {
     let options = options(16 << 10).maintenance(crate::Maintenance::Background);
     let bench = Bench::filled(options, 60, 64);
-    let is_gathered = |_| {
-        std::thread::sleep(Duration::from_millis(50));
-        bench.segments_of(64) <= 4
-    };
-    assert!((0..2400).any(is_gathered), "{}", bench.segments_of(64));
+    aryavarth_testkit::eventually("the records are gathered", || bench.segments_of(64) <= 4);
     assert!(contents(&bench.store) == bench.model);
 }

@@ -41,11 +41,9 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
         batch.clear();
         batch.commit();
         // The threads of other tests may keep old nodes for a while.
-        let has_room = |_| {
+        aryavarth_testkit::eventually("the tree has room", || {
             tree.collect(100_000);
-            std::thread::sleep(std::time::Duration::from_millis(10));
             tree.room() > 0
-        };
-        assert!((0..6_000).any(has_room));
+        });
     });
 }

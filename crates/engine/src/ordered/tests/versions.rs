@@ -47,28 +47,22 @@ fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
     check(&tree, &log);
 }
 
-/// Tries again for a minute, as the threads of other tests may keep old nodes for a while.
 #[test]
 fn a_snapshot_keeps_only_its_own_nodes() {
-    let grows_little = || {
-        let (tree, mut log) = (Tree::new(), Log::default());
-        (0..20_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
-        let _snapshot = tree.snapshot();
-        (0..20_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
-        let before = tree.bytes();
-        for _ in 0..10 {
-            (0..20_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
-        }
-        tree.bytes() <= before + (2 << 20)
-    };
-    let pause = || thread::sleep(std::time::Duration::from_millis(500));
-    assert!(
-        (0..120).any(|_| grows_little() || {
-            pause();
-            false
-        }),
-        "old nodes are kept"
-    );
+    let tree = Tree::new();
+    let mut log = Log::default();
+    let mut set_all =
+        || (0..20_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
+    set_all();
+    let one_version = live_bytes(&tree);
+    let _snapshot = tree.snapshot();
+    (0..3).for_each(|_| set_all());
+    // The threads of other tests may keep old nodes for a while.
+    aryavarth_testkit::eventually("only two versions are left", || {
+        crate::reclaim::collect();
+        tree.collect(1_000_000);
+        32 * tree.writer().arena.used() < 3 * one_version
+    });
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{
     Durability, Error, Fullness, KvStore, Maintenance, Options, WriteBatch, verify_directory,
 };
+use aryavarth_testkit::eventually;
 
 use crate::common::{Context, STORE, folder, tiny};
 
@@ -246,21 +246,15 @@ fn compaction_in_the_background_makes_space_by_itself() {
     for number in (0..count).step_by(4) {
         assert!(bench.store.remove(key(number)).unwrap());
     }
-    let mut waits = 0;
     for number in (0..count).step_by(8) {
-        while let Err(error) = bench.store.set(key(number), [b'y'; 300]) {
-            assert!(matches!(error, Error::DiskFull { .. }), "{error}");
-            assert!(waits < 10_000, "key {number} finds no space");
-            waits += 1;
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("a key finds space", || match bench.store.set(key(number), [b'y'; 300]) {
+            Ok(()) => true,
+            Err(Error::DiskFull { .. }) => false,
+            Err(error) => panic!("{error}"),
+        });
     }
     // The last segments may still be on their way.
-    while bench.store.space().unwrap().fullness == Fullness::Full {
-        assert!(waits < 10_000, "the disk stays full");
-        waits += 1;
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    eventually("the disk has space", || bench.store.space().unwrap().fullness != Fullness::Full);
 }
 
 /// Its files are those of the store. Where compaction cut one, the backup would lose what it holds.
