@@ -61,6 +61,7 @@ use crate::index::{Entry, TableNumber};
 use crate::log::end::LogEnd;
 use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
 use crate::options::Options;
+use crate::record::checksum;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::Contents;
 use crate::store::maintenance_lock::MaintenanceLock;
@@ -176,6 +177,7 @@ impl SegmentRecord {
     }
 }
 
+#[inline]
 fn table_checksum(keyspace: KeyspaceNumber, table: TableNumber, block: &[u8]) -> u32 {
-    crc32c::crc32c_append(u32::from(keyspace.0) << 16 | table.get() as u32, block)
+    checksum::append(u32::from(keyspace.0) << 16 | table.get() as u32, block)
 }

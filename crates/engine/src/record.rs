@@ -27,7 +27,7 @@
 //! - Kind 0 is never written, so zeros are not a record.
 //! - The records of a batch are adjacent in one segment. All but the last have flag MORE.
 
-mod checksum;
+pub(crate) mod checksum;
 mod plain;
 mod stored;
 
@@ -274,6 +274,7 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
 }
 
 /// Reads a little-endian number.
+#[inline]
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

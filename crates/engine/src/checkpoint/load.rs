@@ -126,7 +126,8 @@ impl Checkpoint {
                     if index.tables().len() != stored.parts.len() {
                         return Err(Error::corrupt(path, 0, "the count of tables is not valid"));
                     }
-                    for (table, range) in index.tables().zip(&stored.parts) {
+                    let tables = index.tables().zip(&stored.parts);
+                    for (table, range) in tables.filter(|(_, range)| !range.is_empty()) {
                         read_entries(&all, range, &current, path, &mut entries)?;
                         index.restore(table, entries.iter().copied());
                     }

@@ -153,7 +153,13 @@ fn put_tables(
     index: &Index,
     throttle: &mut Throttle<'_>,
 ) -> Result<()> {
+    let mut next_used = Some(TableNumber::FIRST);
     for table in index.tables() {
+        if next_used != Some(table) {
+            out.put_table(keyspace, table, &[])?;
+            continue;
+        }
+        next_used = index.used_table_after(table);
         let (entries, displaced) = covered.entries(index, table);
         displaced.iter().for_each(|it| displaced::encode(all_displaced, keyspace, it));
         out.put_table(keyspace, table, &entries)?;

@@ -53,14 +53,13 @@ impl Writer {
         table: TableNumber,
         entries: &[Entry],
     ) -> Result<()> {
-        let mut block = Vec::with_capacity(8 + entries.len() * 8);
-        block.extend_from_slice(&(entries.len() as u32).to_le_bytes());
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(&(entries.len() as u32).to_le_bytes());
         for entry in entries {
-            block.extend_from_slice(&entry.to_bits().to_le_bytes());
+            self.buffer.extend_from_slice(&entry.to_bits().to_le_bytes());
         }
-        let checksum = table_checksum(keyspace, table, &block);
-        block.extend_from_slice(&checksum.to_le_bytes());
-        self.put(&block)
+        let checksum = table_checksum(keyspace, table, &self.buffer[start..]);
+        self.put(&checksum.to_le_bytes())
     }
 
     pub(super) fn put_displaced(&mut self, entries: &[u8]) -> Result<()> {

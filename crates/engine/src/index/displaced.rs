@@ -180,6 +180,16 @@ impl Index {
                     == Ok(Some(location))
     }
 
+    /// The next table that has entries now, displaced or not. In a small store, nearly all are empty.
+    pub fn used_table_after(&self, table: TableNumber) -> Option<TableNumber> {
+        let counts = self.counts();
+        let has_displaced =
+            |position| self.displaced.list(position).is_some_and(|list| !list.is_empty());
+        let is_used = |position: &usize| counts[*position].live() > 0 || has_displaced(*position);
+        let position = (self.position(table) + 1..counts.len()).find(is_used)?;
+        TableNumber::new(position << self.shared_bits)
+    }
+
     /// As [`entries`](Index::entries), followed by the displaced entries of the same moment. These
     /// are also returned separately, sorted by tag.
     pub fn entries_with_displaced(&self, table: TableNumber) -> (Vec<Entry>, Vec<Displaced>) {

@@ -1,4 +1,4 @@
-//! The CRC-32C of a record.
+//! The CRC-32C of a record, or of a table of a checkpoint.
 //!
 //! The crate `crc32c` is made for long data. For a short record, it spends more time on aligning and
 //! dividing the data than on the checksum.

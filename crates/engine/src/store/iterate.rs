@@ -204,7 +204,7 @@ impl Chunks {
             entries.sort_unstable_by_key(|entry| entry.tag());
             entries.dedup_by_key(|entry| entry.tag());
             turns.extend(entries.into_iter().map(|entry| Turn { table, entry }));
-            self.next_table = index.table_after(table);
+            self.next_table = index.used_table_after(table);
         }
         self.chunk = ReadQueue::in_log_order(turns);
     }

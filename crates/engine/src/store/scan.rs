@@ -249,6 +249,9 @@ fn locations_from(
         let taken = whole_tags(&entries, count - found.len());
         next = match entries.get(taken) {
             Some(entry) => Some(ScanPosition::at(table, entry.tag().bits())),
+            None if found.len() + taken < count => {
+                index.used_table_after(table).map(|table| ScanPosition::at(table, 0))
+            }
             None => index.table_after(table).map(|table| ScanPosition::at(table, 0)),
         };
         let end = entries.get(taken).map_or(u64::MAX, |entry| entry.tag().bits());
