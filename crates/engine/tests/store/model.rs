@@ -19,7 +19,7 @@ mod snapshots;
 use aryavarth::disk::sim::Reads;
 use aryavarth::{Compression, Durability, Maintenance};
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngAlgorithm, TestRunner};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ fn setup() -> impl Strategy<Value = Setup> {
 
 fn runner(cases: u32) -> TestRunner {
     let mut config = Config { failure_persistence: None, ..Config::default() };
+    // The default generator is slow without optimisation.
+    config.rng_algorithm = RngAlgorithm::XorShift;
     // The usual variable asks for more (or fewer) than every run of the tests can afford.
     if std::env::var_os("PROPTEST_CASES").is_none() {
         config.cases = cases;

@@ -26,6 +26,19 @@ impl SimDisk {
         machine.state.contents(file).live.to_vec()
     }
 
+    /// Whether both disks have the same names with the same content. Quick for a disk and its image.
+    pub fn has_same_files(&self, other: &SimDisk) -> bool {
+        let files = |disk: &SimDisk| -> Vec<_> {
+            let state = &disk.lock_machine().state;
+            state
+                .names
+                .iter()
+                .map(|(path, file)| (path.clone(), state.contents(*file).live.clone()))
+                .collect()
+        };
+        files(self) == files(other)
+    }
+
     /// Creates or replaces a file, and creates its parent directories.
     pub fn put_file(&self, path: &Path, bytes: &[u8]) {
         let path = normal(path);

@@ -67,8 +67,9 @@ impl SimFile {
     fn check_end(&self, offset: u64) {
         let machine = self.disk.lock_machine();
         let live = &machine.state.contents(self.file).live;
-        let behind = live.iter().skip(offset as usize).take(LOOKED_AT);
-        assert!(behind.copied().all(|byte| byte == 0), "{} ends later", self.path.display());
+        let behind = live.get(offset as usize..).unwrap_or_default();
+        let length = behind.len().min(LOOKED_AT);
+        assert!(behind[..length] == [0; LOOKED_AT][..length], "{} ends later", self.path.display());
     }
 
     /// Maximum length of the file, if it may be written.

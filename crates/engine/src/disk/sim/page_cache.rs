@@ -38,10 +38,8 @@ impl PageCache {
     }
 
     pub(super) fn load(&mut self, file: FileId, offset: u64, length: usize) {
-        let loaded = pages(file, offset, length);
-        let before = self.evicted.len();
-        self.evicted.retain(|page| !loaded.contains(page));
-        self.bytes_loaded += (before - self.evicted.len()) as u64 * PAGE;
+        let loaded = self.evicted.extract_if(pages(file, offset, length), |_| true).count();
+        self.bytes_loaded += loaded as u64 * PAGE;
     }
 
     /// Loads what a read needs, and counts the read if it has to wait for that.

@@ -1,5 +1,6 @@
 //! Runs a workload on a simulated disk until it ends or the machine stops.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
@@ -59,10 +60,11 @@ pub fn run(
         }
         let (contents, now) = (&history.after[index], disk.wall_clock());
         let writes = step.apply(&mut contents.clone(), now);
-        let segments = store.stats().segments;
+        let may_be_unsynced = writes && durability != Durability::Always;
+        let segments = may_be_unsynced.then(|| store.stats().segments);
         if let Step::Reopen = step {
-            let what = format!("step {index}, close");
-            if unless_crashed(disk, &what, store.close()).is_none() {
+            let what = format_args!("step {index}, close");
+            if unless_crashed(disk, what, store.close()).is_none() {
                 return (progress, None);
             }
             progress.durable = index + 1;
@@ -72,8 +74,8 @@ pub fn run(
                 None => return (progress, None),
             }
         } else {
-            let what = format!("step {index}, {step:?}");
-            match unless_crashed(disk, &what, perform(&store, disk, step)) {
+            let what = format_args!("step {index}, {step:?}");
+            match unless_crashed(disk, what, perform(&store, disk, step)) {
                 Some(wrote) => assert_eq!(wrote, writes, "{what}: decided otherwise"),
                 None => return (progress, Some(store)),
             }
@@ -94,7 +96,7 @@ pub fn run(
             rested = Duration::ZERO;
         }
         // A segment was ended and, as the store has no threads, sealed in the same step.
-        if writes && store.stats().segments > segments {
+        if segments.is_some_and(|before| store.stats().segments > before) {
             progress.durable = progress.durable.max(index);
         }
         if step.syncs() || interval_ended {
@@ -150,7 +152,7 @@ pub fn perform(store: &KvStore, disk: &SimDisk, step: &Step) -> Result<bool> {
     }
 }
 
-fn unless_crashed<T>(disk: &SimDisk, what: &str, outcome: Result<T>) -> Option<T> {
+fn unless_crashed<T>(disk: &SimDisk, what: impl Display, outcome: Result<T>) -> Option<T> {
     match outcome {
         Ok(value) => Some(value),
         Err(_) if disk.is_crashed() => None,

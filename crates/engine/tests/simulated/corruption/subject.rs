@@ -8,7 +8,6 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Error, LogOperation, Options, Sequence, SetOptions, read_log};
 
 use crate::common::model::{Bytes, Contents, Value};
-use crate::common::observe;
 use crate::common::run::reopen;
 use crate::common::workloads::{key, value};
 use crate::common::{KvStore, STORE, folder, options};
@@ -141,16 +140,12 @@ impl Subject {
     pub fn judge(&self, corruption: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
         let corrupt = self.copy();
         corruption(&corrupt);
-        if self.same_files(&corrupt) {
+        if self.disk.has_same_files(&corrupt) {
             return;
         }
         self.judge_open(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
-        self.judge_verify(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
-        self.judge_salvage(&corrupt.crashed_image(CrashPlan::KillProcess), touched);
-    }
-
-    fn same_files(&self, other: &SimDisk) -> bool {
-        observe::fingerprint(&self.disk) == observe::fingerprint(other)
+        self.judge_verify(&corrupt, touched, tail);
+        self.judge_salvage(&corrupt, touched);
     }
 
     fn judge_open(&self, disk: &SimDisk, touched: &[Place], tail: Tail) {
@@ -200,15 +195,15 @@ impl Subject {
         }
     }
 
-    fn judge_verify(&self, disk: &SimDisk, touched: &[Place], tail: Tail) {
+    fn judge_verify(&self, corrupt: &SimDisk, touched: &[Place], tail: Tail) {
+        let disk = &corrupt.crashed_image(CrashPlan::KillProcess);
         let options: Options = options(disk, Durability::Always);
-        let before = observe::fingerprint(disk);
         let report = match aryavarth::verify_directory(STORE, &options, |_| {}) {
             Ok(report) => report,
             Err(error @ Error::NoStore { .. }) => panic!("{error}: the segments are there"),
             Err(error) => panic!("verify gave up: {error}"),
         };
-        assert_eq!(before, observe::fingerprint(disk), "verify changed something");
+        assert!(disk.has_same_files(corrupt), "verify changed something");
         if tail != Tail::Proven {
             return;
         }
@@ -219,8 +214,8 @@ impl Subject {
         assert!(hits.count() > 0, "{touched:?} is not reported: {:?}", report.corruption);
     }
 
-    fn judge_salvage(&self, disk: &SimDisk, touched: &[Place]) {
-        let before = observe::fingerprint(disk);
+    fn judge_salvage(&self, corrupt: &SimDisk, touched: &[Place]) {
+        let disk = &corrupt.crashed_image(CrashPlan::KillProcess);
         let store = match KvStore::salvage(STORE, options(disk, Durability::Always)) {
             Ok(store) => store,
             Err(error) => {
@@ -246,7 +241,7 @@ impl Subject {
             assert_eq!(found.as_ref(), self.contents.0.get(key), "salvaged {:?}", shown(key));
         }
         drop(store);
-        assert_eq!(before, observe::fingerprint(disk), "salvage changed something");
+        assert!(disk.has_same_files(corrupt), "salvage changed something");
     }
 }
 
