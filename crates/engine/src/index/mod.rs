@@ -155,11 +155,11 @@ impl Index {
         &self,
         guard: &Guard,
         hash: KeyHash,
-        confirm: impl FnMut(Location) -> Result<bool, E>,
+        mut confirm: impl FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         match self.overlay.load(guard) {
             None => self.table(hash.table()).find(guard, hash.tag(), confirm),
-            Some(overlay) => self.find_with_overlay(guard, hash, overlay, confirm),
+            Some(overlay) => self.find_with_overlay(guard, hash, overlay, &mut confirm),
         }
     }
 
@@ -169,7 +169,7 @@ impl Index {
         guard: &'g Guard,
         hash: KeyHash,
         mut overlay: &'g Overlay,
-        mut confirm: impl FnMut(Location) -> Result<bool, E>,
+        confirm: &mut dyn FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         loop {
             if !overlay.is_visible() {

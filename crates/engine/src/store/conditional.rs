@@ -129,7 +129,7 @@ impl Keyspace {
         options: SetOptions<'_>,
     ) -> Result<SetOutcome> {
         let value = value.as_ref();
-        self.write_if(key.as_ref(), options.expected, |current| Effect::Set {
+        self.write_if(key.as_ref(), options.expected, &|current| Effect::Set {
             value,
             tag: options.tag,
             expires_at: self.end_of(options.lifetime, current),
@@ -145,7 +145,7 @@ impl Keyspace {
         expected: Expected<'_>,
         new: Option<&[u8]>,
     ) -> Result<SetOutcome> {
-        self.write_if(key.as_ref(), Some(expected), |_| match new {
+        self.write_if(key.as_ref(), Some(expected), &|_| match new {
             Some(value) => Effect::Set { value, tag: ValueTag::PLAIN, expires_at: None },
             None => Effect::Remove,
         })
@@ -155,7 +155,7 @@ impl Keyspace {
         &self,
         key: &'a [u8],
         expected: Option<Expected<'_>>,
-        effect: impl Fn(Option<Current>) -> Effect<'a>,
+        effect: &dyn Fn(Option<Current>) -> Effect<'a>,
     ) -> Result<SetOutcome> {
         let (writer, keyspace) = (&self.core().writer, self.number());
         let mut comparison = Comparison::default();

@@ -215,18 +215,22 @@ impl Contents {
     ) -> Result<Option<R>> {
         match ValuePlace::of(record) {
             None => Ok(Some(take(record))),
-            Some(place) => self.with_value_at(guard, place, record, take),
+            Some(place) => {
+                let mut taken = None;
+                self.with_value_at(guard, place, record, &mut |record| taken = Some(take(record)))?;
+                Ok(taken)
+            }
         }
     }
 
     #[cold]
-    fn with_value_at<R>(
+    fn with_value_at(
         &self,
         guard: &Guard,
         place: ValuePlace,
         record: &Record<'_>,
-        take: &mut impl FnMut(&Record<'_>) -> R,
-    ) -> Result<Option<R>> {
+        take: &mut dyn FnMut(&Record<'_>),
+    ) -> Result<()> {
         let lost = || {
             let path = self.segments.names.segment(place.segment);
             Error::corrupt(
@@ -239,7 +243,7 @@ impl Contents {
         let segment = self.segments.referenced(place.segment, guard);
         let segment = match segment.filter(|segment| place.offset < segment.end()) {
             Some(segment) => segment,
-            None if record.expires_at.is_some() => return Ok(None),
+            None if record.expires_at.is_some() => return Ok(()),
             None => return Err(lost()),
         };
         let taken = segment.record(guard, place.offset, |_, old| {
@@ -247,7 +251,7 @@ impl Contents {
             let is_it = is_it && old.key == record.key;
             is_it.then(|| take(&Record { kind: Kind::Set, value: old.value, ..*record }))
         })?;
-        taken.map(Some).ok_or_else(lost)
+        taken.ok_or_else(lost)
     }
 
     /// The place of the value of the record at `location`. `None` if the record holds the value

@@ -95,12 +95,21 @@ impl Keyspace {
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read; [`Error::Closed`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.contents().read(&self.state, key.as_ref(), |record| record.value.to_vec())
+        self.value_of(key.as_ref())
+    }
+
+    // Not generic, like its neighbours, so that it is not compiled again for each type of key.
+    fn value_of(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.contents().read(&self.state, key, |record| record.value.to_vec())
     }
 
     /// The value of `key` with its version and expiry time.
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.contents().read(&self.state, key.as_ref(), |record| self.contents().entry(record))
+        self.entry_of(key.as_ref())
+    }
+
+    fn entry_of(&self, key: &[u8]) -> Result<Option<Entry>> {
+        self.contents().read(&self.state, key, |record| self.contents().entry(record))
     }
 
     /// The value of `key`, or `None`. Values of 4 KiB or more are not copied.
@@ -137,7 +146,11 @@ impl Keyspace {
 
     /// Whether `key` has a value.
     pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        Ok(self.contents().read(&self.state, key.as_ref(), |_| ())?.is_some())
+        self.has_key(key.as_ref())
+    }
+
+    fn has_key(&self, key: &[u8]) -> Result<bool> {
+        Ok(self.contents().read(&self.state, key, |_| ())?.is_some())
     }
 
     /// Sets the value of `key`. It does not expire.
@@ -150,7 +163,11 @@ impl Keyspace {
 
     /// Removes `key`. Returns whether it had a value.
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        let (keyspace, key) = (self.number(), key.as_ref());
+        self.remove_key(key.as_ref())
+    }
+
+    fn remove_key(&self, key: &[u8]) -> Result<bool> {
+        let keyspace = self.number();
         let decided = self.core().writer.write_decided(|newest| {
             Ok(match newest.get(keyspace, key)? {
                 Some(_) => Decision::Write([Operation { keyspace, key, effect: Effect::Remove }]),

@@ -67,6 +67,20 @@ enum Source {
     Copied,
 }
 
+/// Receives a record on the slower paths. If they were generic, each of a hundred callers would compile them.
+type Take<'a> = &'a mut dyn FnMut(&Header, &Record<'_>);
+
+/// Lets `read` call `take`, and returns the result of the last call.
+#[inline]
+fn last_result<R>(
+    mut take: impl FnMut(&Header, &Record<'_>) -> R,
+    read: impl FnOnce(Take<'_>) -> Result<()>,
+) -> Result<R> {
+    let mut taken = None;
+    read(&mut |header, record| taken = Some(take(header, record)))?;
+    Ok(taken.expect("a read that succeeds passes its record"))
+}
+
 impl Segment {
     /// Reads the record at `offset`, checks it and passes it to `take`. If the device fails during
     /// the first read, `take` is called twice, and its last result is returned.
@@ -79,21 +93,16 @@ impl Segment {
         &self,
         guard: &Guard,
         offset: u64,
-        mut take: impl FnMut(&Header, &Record<'_>) -> R,
+        take: impl FnMut(&Header, &Record<'_>) -> R,
     ) -> Result<R> {
         if self.may_be_cold() {
-            return self.cold_record(guard, offset, &mut take);
+            return last_result(take, |take| self.cold_record(guard, offset, take));
         }
         self.stored_record(guard, offset, take)
     }
 
     #[cold]
-    fn cold_record<R>(
-        &self,
-        guard: &Guard,
-        offset: u64,
-        take: &mut impl FnMut(&Header, &Record<'_>) -> R,
-    ) -> Result<R> {
+    fn cold_record(&self, guard: &Guard, offset: u64, take: Take<'_>) -> Result<()> {
         match self.cached(guard, offset, Need::Record)? {
             Some(Cached { header, bytes }) => self
                 .take_plain(&header, header.view(&bytes), take)
@@ -112,7 +121,7 @@ impl Segment {
     ) -> Result<R> {
         match self.short_record(guard, offset, &mut take) {
             Some(taken) => Ok(taken),
-            None => self.any_record(guard, offset, take),
+            None => last_result(take, |take| self.any_record(guard, offset, take)),
         }
     }
 
@@ -152,12 +161,7 @@ impl Segment {
 
     /// As [`record`](Segment::record), for long records and those that cannot be read.
     #[cold]
-    fn any_record<R>(
-        &self,
-        guard: &Guard,
-        offset: u64,
-        mut take: impl FnMut(&Header, &Record<'_>) -> R,
-    ) -> Result<R> {
+    fn any_record(&self, guard: &Guard, offset: u64, mut take: Take<'_>) -> Result<()> {
         self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut take))
     }
 
