@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use aryavarth_client::ConnectionError;
-use aryavarth_testkit::TIMEOUT;
+use aryavarth_testkit::{TIMEOUT, check_processes};
 
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 #[derive(Debug)]
 pub enum Failure {
-    /// The data differs, or an operation that must succeed has failed.
+    /// The data differs, a server has panicked or ended unasked, or
+    /// an operation that must succeed has failed.
     Fault(String),
     /// The outcome is unknown, as after an election that no event asked for. The run is repeated.
     Disturbed(String),
@@ -63,6 +64,7 @@ pub fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T>
                 return fault(format!("timeout while waiting for {goal}: {text}"));
             }
             Err(Failure::Disturbed(_)) => {
+                check_processes();
                 thread::sleep(Duration::from_millis(10) + begun.elapsed() / 10);
             }
             outcome => return outcome,

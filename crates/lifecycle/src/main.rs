@@ -107,6 +107,8 @@ struct Progress {
     seeds: Range<u64>,
     passed: usize,
     failed: usize,
+    /// The logs of disturbed attempts.
+    repeated: Vec<PathBuf>,
 }
 
 struct Test {
@@ -148,6 +150,7 @@ impl Test {
             seeds,
             passed: 0,
             failed: 0,
+            repeated: Vec::new(),
         };
         Ok(Test { options, programs, progress: Mutex::new(progress) })
     }
@@ -171,12 +174,14 @@ impl Test {
                 jobs.into_iter().try_for_each(|job| job.join().expect("no job has panicked"))
             })?;
         }
-        let Progress { coverage, passed, failed, .. } = &*self.progress();
+        let Progress { coverage, passed, failed, repeated, .. } = &*self.progress();
         if self.options.list_pairs {
             print!("{}", coverage.details());
         }
         print!("{}", coverage.summary());
         println!("{passed} runs passed and {failed} failed, in {} s", begun.elapsed().as_secs());
+        println!("{} disturbed runs were repeated", repeated.len());
+        repeated.iter().for_each(|logs| println!("  {}", logs.display()));
         if *failed > 0 {
             return Err("see the scripts above".into());
         }
@@ -213,7 +218,10 @@ impl Test {
 
     fn run_script(&self, name: &str, script: &Script) {
         let begun = Instant::now();
-        let Some(report) = run::run(&self.programs, script) else {
+        let mut repeated = Vec::new();
+        let report = run::run(&self.programs, script, &mut repeated);
+        self.progress().repeated.append(&mut repeated);
+        let Some(report) = report else {
             println!("{name}: ok in {} s; {}", begun.elapsed().as_secs(), script.configuration);
             let mut progress = self.progress();
             let was_missing = progress.coverage.missing();

@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus};
 use aryavarth_testkit::{Log, Process};
 
 use crate::client::info;
-use crate::failure::{Failure, Result, eventually, fault};
+use crate::failure::{Result, eventually, fault};
 
 pub fn free_port() -> u16 {
     aryavarth_testkit::free_port("127.0.0.1")
@@ -56,19 +56,18 @@ impl Server {
         command.arg0("redis-server");
         command.arg(self.dir.with_extension("conf")).args(&self.arguments);
         self.process = Some(Process::spawn(&mut command, &self.log)?);
+        // An event may expect that the server refuses to start, which `check_start` reports.
+        self.allow_exit();
         Ok(())
     }
 
     /// Waits until the server has loaded its data.
     pub fn await_start(&mut self) -> Result {
         eventually("the start of a server", || {
-            self.check_alive()?;
+            self.check_start()?;
             Ok(info(self.port, "loading")? != "1")
-        })
-        .map_err(|failure| match self.log().contains("already in use") {
-            true => Failure::Disturbed("another process has taken a port".into()),
-            false => failure,
         })?;
+        self.process.iter().for_each(Process::forbid_exit);
         // Recovery has read the end of the log again.
         self.drop_pages_if_cold();
         Ok(())
@@ -85,9 +84,13 @@ impl Server {
         self.await_start()
     }
 
-    /// Fails if the process has ended by itself.
-    pub fn check_alive(&mut self) -> Result {
-        match self.process.as_mut().and_then(Process::status) {
+    pub fn allow_exit(&self) {
+        self.process.iter().for_each(Process::allow_exit);
+    }
+
+    /// Fails if the server has refused to start.
+    pub fn check_start(&self) -> Result {
+        match self.process.as_ref().and_then(Process::status) {
             Some(status) => fault(format!("a server has ended, {status}\n{}", self.log.end())),
             None => Ok(()),
         }
@@ -100,7 +103,7 @@ impl Server {
     }
 
     pub fn kill(&mut self) {
-        self.process = None;
+        drop(self.process.take());
     }
 
     pub fn log(&self) -> String {

@@ -1,5 +1,7 @@
 //! Runs a script, and shrinks one that fails.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -24,21 +26,42 @@ pub struct Report {
     pub files: TempDir,
 }
 
-/// `None` if the script passes.
-pub fn run(programs: &Programs, script: &Script) -> Option<Report> {
+/// `None` if the script passes. Adds the directory of each attempt that is repeated to `repeated`.
+pub fn run(programs: &Programs, script: &Script, repeated: &mut Vec<PathBuf>) -> Option<Report> {
     let mut report = run_once(programs, script)?;
     for _ in 1..ATTEMPTS {
         let Failure::Disturbed(reason) = &report.failure else { break };
-        println!("  repeating a disturbed run: {reason}");
+        let logs = keep_logs(report.files);
+        println!("  repeating a disturbed run, whose logs are in {}: {reason}", logs.display());
+        repeated.push(logs);
         report = run_once(programs, script)?;
     }
     Some(report)
 }
 
+/// Removes only the stores and backups, which are large.
+fn keep_logs(files: TempDir) -> PathBuf {
+    let directory = files.keep();
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        if entry.path().is_dir() {
+            let _ = std::fs::remove_dir_all(entry.path());
+        }
+    }
+    directory
+}
+
 fn run_once(programs: &Programs, script: &Script) -> Option<Report> {
     let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
     let mut steps = 0;
-    let failure = play(programs, script, &files, &mut steps).err()?;
+    // The test kit panics if a server has failed, at the latest when `play` drops it. That replaces
+    // the outcome of the step, which may have seen only a broken connection.
+    let failure =
+        match catch_unwind(AssertUnwindSafe(|| play(programs, script, &files, &mut steps))) {
+            Ok(outcome) => outcome.err()?,
+            Err(panic) => {
+                Failure::Fault(panic.downcast::<String>().map_or("a panic".into(), |text| *text))
+            }
+        };
     Some(Report { steps, failure, files })
 }
 

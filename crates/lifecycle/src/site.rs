@@ -1,6 +1,7 @@
 //! Our side of a run: one server, or the three nodes of a replicated server or of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
 use crate::client::{Client, Words, call, info, text};
@@ -140,7 +141,7 @@ impl Site {
                 arguments.extend(["--shards", "3"]);
             }
             retry("a new cluster", || {
-                self.check_alive()?;
+                self.nodes.iter().try_for_each(Server::check_start)?;
                 process::run(&self.command_line, &arguments).map_err(Failure::transient)
             })?;
         }
@@ -169,12 +170,11 @@ impl Site {
     }
 
     /// Waits until each shard has all its replicas.
-    pub fn await_health(&mut self) -> Result {
+    pub fn await_health(&self) -> Result {
         if self.nodes.len() == 1 {
             return Ok(());
         }
         retry("a healthy cluster", || {
-            self.check_alive()?;
             let arguments = ["--json", "--addr", &self.address(), "cluster", "status"];
             let status = process::run(&self.command_line, &arguments);
             let status = status.map_err(Failure::transient)?;
@@ -189,16 +189,14 @@ impl Site {
         std::thread::scope(|scope| {
             let threads: Vec<_> =
                 self.nodes.iter_mut().map(|node| scope.spawn(|| node.stop())).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().expect("`stop` does not panic"))
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
         })
     }
 
     pub fn kill(&mut self) {
         self.nodes.iter_mut().for_each(Server::kill);
-    }
-
-    pub fn check_alive(&mut self) -> Result {
-        self.nodes.iter_mut().try_for_each(Server::check_alive)
     }
 
     /// The position of a node that leads a shard.

@@ -228,7 +228,7 @@ impl<'a> World<'a> {
     /// The check after each event. It then gives the model our deadlines, which may differ by the
     /// time between two commands, so that each later event must keep them to the millisecond.
     pub fn check(&mut self) -> Result {
-        self.site.check_alive()?;
+        aryavarth_testkit::check_processes();
         let wanted = self.wanted()?;
         let found = Contents::read(&self.site.endpoint(), &wanted)?;
         self.require_same("our data", &wanted, &found)?;

@@ -37,6 +37,9 @@ const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
 #[path = "main/archive.rs"]
 mod archive;
+#[cfg(feature = "simulation")]
+#[path = "main/planted_panic.rs"]
+mod planted_panic;
 #[path = "main/redis.rs"]
 mod redis;
 
@@ -113,6 +116,8 @@ fn serve(
     let running = start_node(config, sources, start).map_err(failure)?;
     running.server().set_logging(logging);
     started.set(running.server());
+    #[cfg(feature = "simulation")]
+    planted_panic::arm(running.server());
     running.announce();
     announce(&running);
     if format == LogFormat::Text {

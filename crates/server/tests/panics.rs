@@ -1,7 +1,10 @@
 //! A panic in any thread of a server ends its process, at once and with its own exit code. A crash
-//! is logged, too.
+//! is logged, too. The harnesses fail a test whose server has panicked.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+
+#[path = "support/embedded.rs"]
+mod embedded;
 
 use std::hint::black_box;
 use std::io::{Read, Write};
@@ -19,13 +22,16 @@ use aryavarth_os::logging;
 use aryavarth_os::panics::end_process_on_panic;
 use aryavarth_server::{start_node, start_on};
 use aryavarth_settings::{Config, Sources};
-use aryavarth_testkit::{TestServer, free_port};
+use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, TestServer, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
+
+use self::embedded::Embedded;
 
 const EXIT_CODE: i32 = 15;
 /// What the child gets by the environment.
 const THREAD: &str = "THREAD_THAT_PANICS";
 const CRASH: &str = "SIGNAL_OF_CRASH";
+const HARNESS: &str = "HARNESS_OF_TEST";
 const DIRECTORY: &str = "DIRECTORY_OF_SERVER";
 
 fn ends_process(thread: &str) {
@@ -77,6 +83,56 @@ fn a_crash_is_the_last_line_of_the_log_file() {
 }
 
 #[test]
+fn a_panic_that_fires_once_fails_a_test_that_asserts_nothing() {
+    for (harness, report) in [
+        ("server", "logged a panic"),
+        ("cluster", "logged a panic"),
+        ("embedded", "server thread aryavarth-admin panicked"),
+    ] {
+        let planted = tempfile::NamedTempFile::new().unwrap();
+        let child = Command::new(std::env::current_exe().unwrap())
+            .args(["careless_child", "--ignored"])
+            .env(HARNESS, harness)
+            .env("PLANTED_PANIC", planted.path())
+            .output()
+            .unwrap();
+        let output = String::from_utf8([child.stdout, child.stderr].concat()).unwrap();
+        assert!(!child.status.success() && output.contains(report), "{harness}: {output}");
+    }
+}
+
+#[test]
+#[ignore = "the process that the other tests start"]
+fn careless_child() {
+    let write_until_closed = |mut client: Connection| {
+        let begun = Instant::now();
+        // Without `eventually`, so that the end of the test has to notice the panic.
+        while client.ask(&["SET", "key", "value"]).is_ok() && begun.elapsed() < TIMEOUT {}
+    };
+    match std::env::var(HARNESS).unwrap().as_str() {
+        "server" => write_until_closed(TestServer::new().start().client()),
+        "cluster" => {
+            let mut cluster = TestCluster::start(1, 1);
+            write_until_closed(Connection::open(cluster.address(0)).unwrap());
+            cluster.kill(0);
+            cluster.run(0);
+        }
+        _ => {
+            let disk = Arc::new(PanickingDisk::new(Arc::new(OsDisk::new())));
+            let setup = TestServer::new().set("admin-address", "127.0.0.1:0");
+            let server = Embedded::start_by(setup, |config, sources| {
+                start_on(disk.clone(), config, sources)
+            });
+            disk.panic_in("aryavarth-admin");
+            let mut admin =
+                TcpStream::connect(server.running().unwrap().admin_address().unwrap()).unwrap();
+            admin.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+            let _ = admin.read_to_end(&mut Vec::new());
+        }
+    }
+}
+
+#[test]
 #[ignore = "the process that the other tests start"]
 fn crashing_child() {
     fn recurse(depth: u64) -> u64 {
@@ -114,7 +170,7 @@ fn child() {
     ask(client, "SET key value\r\n");
     disk.panic_in(&thread);
     let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(20) {
+    while begun.elapsed() < TIMEOUT {
         ask(client, &format!("SET key {}\r\nKEYS *\r\n", "x".repeat(8192)));
         ask(admin, "GET /metrics HTTP/1.0\r\n\r\n");
     }

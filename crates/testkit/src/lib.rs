@@ -26,6 +26,7 @@ mod process;
 mod reply;
 mod server;
 mod wait;
+mod watch;
 
 pub use cluster::TestCluster;
 pub use connection::Connection;
@@ -35,3 +36,4 @@ pub use process::{Log, Process, program, send_signal};
 pub use reply::{Reply, request, take};
 pub use server::TestServer;
 pub use wait::{TIMEOUT, eventually, eventually_some, poll};
+pub use watch::{check_processes, exit_on_server_panic};

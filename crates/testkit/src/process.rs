@@ -1,14 +1,16 @@
 //! The processes that a test starts, and their logs.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
 
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use crate::wait::{TIMEOUT, poll};
+use crate::watch::Watch;
 
 /// A program of this workspace, from the same build as the test. Panics with advice if it is missing.
 /// The variable `PROGRAMS` names the directory of another build.
@@ -40,7 +42,15 @@ pub(crate) fn end_with_thread(command: &mut Command) {
 
 /// `signal` is an option of `kill`, such as `-STOP`.
 pub fn send_signal(process: &str, signal: &str) {
-    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
+    let signal = match signal {
+        "-CONT" => Signal::CONT,
+        "-HUP" => Signal::HUP,
+        "-INT" => Signal::INT,
+        "-STOP" => Signal::STOP,
+        "-TERM" => Signal::TERM,
+        _ => panic!("unknown signal {signal}"),
+    };
+    kill_process(Pid::from_raw(process.parse().unwrap()).unwrap(), signal).unwrap();
 }
 
 /// The file to which processes append their output.
@@ -54,32 +64,55 @@ impl Log {
 
     /// The last lines, for the message of a failure.
     pub fn end(&self) -> String {
-        let text = self.text();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
+        last_lines(&self.text())
     }
 }
 
-/// A process that is killed when this is dropped.
-pub struct Process(pub Child);
+pub(crate) fn last_lines(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(15)..].join("\n")
+}
+
+/// A process that is killed when this is dropped. The test fails if it panics or ends unasked.
+pub struct Process(Arc<Watch>);
 
 impl Process {
     pub fn spawn(command: &mut Command, log: &Log) -> io::Result<Process> {
-        let log = File::options().create(true).append(true).open(&log.0)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn().map(Process)
+        let output = File::options().create(true).append(true).open(&log.0)?;
+        let mut reader = File::open(&log.0)?;
+        reader.seek(SeekFrom::End(0))?;
+        let child =
+            command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
+        Ok(Process(Watch::begin(child, reader)))
     }
 
     pub fn id(&self) -> u32 {
-        self.0.id()
+        self.0.lock().child.id()
     }
 
+    /// From now on, the process may end by itself, but not by a panic or a crash.
+    pub fn allow_exit(&self) {
+        self.0.lock().may_exit = true;
+    }
+
+    pub fn forbid_exit(&self) {
+        self.0.lock().may_exit = false;
+    }
+
+    /// `-TERM` also allows the exit.
     pub fn signal(&self, signal: &str) {
+        if self.status().is_some() {
+            return;
+        }
+        if signal == "-TERM" {
+            self.allow_exit();
+        }
         send_signal(&self.id().to_string(), signal);
     }
 
     /// `None` while it runs.
-    pub fn status(&mut self) -> Option<ExitStatus> {
-        self.0.try_wait().unwrap()
+    pub fn status(&self) -> Option<ExitStatus> {
+        self.0.lock().check()
     }
 
     /// Waits until a server is ready. Panics with its log if it ends, or after [`TIMEOUT`].
@@ -89,22 +122,21 @@ impl Process {
         assert_eq!(ready, Some(Ok(())), "the server does not start: {}", log.text());
     }
 
-    /// `None` if it still runs after [`TIMEOUT`].
+    /// Allows the exit, and waits for it. `None` if it still runs after [`TIMEOUT`].
     pub fn await_end(&mut self) -> Option<ExitStatus> {
+        self.allow_exit();
         poll(TIMEOUT, || self.status())
     }
 
     /// A graceful shutdown. `None` if it still runs after [`TIMEOUT`].
     pub fn terminate(&mut self) -> Option<ExitStatus> {
-        self.status().or_else(|| {
-            self.signal("-TERM");
-            self.await_end()
-        })
+        self.signal("-TERM");
+        self.await_end()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
+        self.0.lock().kill();
     }
 }

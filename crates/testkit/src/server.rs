@@ -150,7 +150,12 @@ impl TestServer {
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.process.as_mut().is_some_and(|process| process.status().is_none())
+        self.process.as_ref().is_some_and(|process| process.status().is_none())
+    }
+
+    /// Waits until the server has ended by itself, as after `SHUTDOWN`. Returns the exit code.
+    pub fn await_end(&mut self) -> Option<i32> {
+        self.process.take().unwrap().await_end().expect("the server does not end").code()
     }
 
     /// Ends the server as a crash does.

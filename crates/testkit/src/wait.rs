@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use crate::watch::check_processes;
+
 /// How long anything may take before a test fails. A busy machine must cause no false alarm.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two attempts grows with the wait, within these limits.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
-/// Calls `find` until it returns a value. `None` after the timeout.
+/// Calls `find` until it returns a value. `None` after the timeout. Panics if a server fails.
 pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();
     loop {
@@ -15,6 +17,7 @@ pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option
         if found.is_some() || begun.elapsed() >= timeout {
             return found;
         }
+        check_processes();
         std::thread::sleep((begun.elapsed() / 10).clamp(PAUSES[0], PAUSES[1]));
     }
 }

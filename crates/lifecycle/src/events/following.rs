@@ -59,6 +59,7 @@ pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
     eventually("the snapshot to begin", || Ok(info(peer.port, "rdb_bgsave_in_progress")? == "1"))?;
     linger(900);
+    peer.allow_exit();
     // This also ends the process that writes the snapshot.
     let _ = Client::connect(peer.port)?.attempt("SHUTDOWN NOSAVE NOW");
     peer.kill();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{TIMEOUT, TestCluster, free_port};
+use aryavarth_testkit::{Log, Process, TIMEOUT, TestCluster, free_port};
 
 /// What a command prints, if it succeeds.
 fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
@@ -168,19 +168,14 @@ fn a_cluster_that_runs_is_not_started_again() {
         command.arg(directory.path()).env_remove("ARYAVARTH_ADDR").stdin(Stdio::null());
         command
     };
-    let mut running = start(ports[0]).stderr(Stdio::null()).spawn().unwrap();
-    let (address, begun) = (format!("127.0.0.1:{}", ports[0]), Instant::now());
-    let answers = || TestCluster::command_at(&address, &["cli", "PING"]).output().unwrap();
-    while !answers().status.success() && begun.elapsed() < TIMEOUT {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    if !answers().status.success() {
-        let _ = running.kill();
-        panic!("the cluster did not start: {:?}", running.wait());
-    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let log = Log(file.path().to_owned());
+    let mut running = Process::spawn(&mut start(ports[0]), &log).unwrap();
+    let address = format!("127.0.0.1:{}", ports[0]);
+    let mut ping = TestCluster::command_at(&address, &["cli", "PING"]);
+    running.await_ready(&log, || ping.output().unwrap().status.success());
     let again = ports.map(|port| start(port).output().unwrap());
-    let _ = Command::new("kill").arg(running.id().to_string()).status().unwrap();
-    running.wait().unwrap();
+    running.terminate().expect("the cluster ends");
     for output in again {
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(4), "{said}");

@@ -249,22 +249,23 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
+    cluster.allow_exit(2);
     rot(&cluster, 2, &key(33));
     assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
     assert!(cluster.has_said(2, "cannot be repaired in place") > 0, "{}", cluster.said(2));
     // With `on-damage = "stop"`, the node is what it was, and so is its store.
     let mut command = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
-    let mut stopped = command.args(["--on-damage", "stop"]).stderr(Stdio::null()).spawn().unwrap();
+    let stopped = cluster.start_command(2, command.args(["--on-damage", "stop"]));
+    stopped.allow_exit();
     let mut opens = false;
     eventually("it neither serves nor ends", || {
         let reply = read(&cluster, 2, 33);
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
         // It ends if it ended before the corrupt place was moved out of the way of its next start.
-        opens || stopped.try_wait().unwrap().is_some_and(|status| status.code() == CORRUPT)
+        opens || stopped.status().is_some_and(|status| status.code() == CORRUPT)
     });
-    let _ = stopped.kill();
-    stopped.wait().unwrap();
+    drop(stopped);
     let card = std::fs::read_to_string(cluster.store(2).join("cluster.toml")).unwrap();
     assert!(card.contains("phase = \"member\""), "{card}");
     cluster.run(2);
@@ -292,6 +293,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
     let load = Load::start(&cluster);
     load.await_more(200);
     let corrupt = [(1, cluster.id(1)), (2, cluster.id(2))];
+    (1..3).for_each(|node| cluster.allow_exit(node));
     rot(&cluster, 1, &key(33));
     rot(&cluster, 2, &key(44));
     eventually("they are not replaced", || {
@@ -352,6 +354,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
     set(&mut client, 33, &value(33));
     eventually("it is not met", || cluster.has_said(1, "a committed entry cannot be applied") > 0);
     load.await_all_written(TIMEOUT);
+    cluster.allow_exit(1);
     cluster.run(2);
     assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.said(1));
     cluster.run(1);

@@ -69,6 +69,7 @@ fn it_grows_loses_a_node_for_good_and_empties_another() {
     cluster.add();
     cluster.await_whole();
     let id = cluster.id(fourth).to_string();
+    cluster.allow_exit(fourth);
     let reply = Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REMOVE", &id]);
     assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));
     cluster.await_status(0, "a node is not removed", |status| {
@@ -141,6 +142,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     // With a fourth it can be spared.
     cluster.add();
     cluster.await_whole();
+    cluster.allow_exit(2);
     let (code, said) = cluster.operate(0, &["remove", &named, "--until-done"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_status(0, "there are not three copies of each", |status| {

@@ -35,7 +35,10 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
     await_replies(&cluster, 0, |key| format!("GET {key}"), "old");
     await_replies(&cluster, 0, |key| format!("SET {key} new"), "OK");
 
-    [1, 2].into_iter().for_each(|node| cluster.start_process(node));
+    for node in [1, 2] {
+        cluster.start_process(node);
+        cluster.allow_exit(node);
+    }
     for node in [1, 2] {
         assert_ne!(cluster.await_end(node), Some(0));
         assert!(cluster.has_said(node, "recovered without node") > 0, "{}", cluster.said(node));

@@ -204,6 +204,7 @@ fn after_shutdown_has_returned_another_node_leads() {
     // With a link to the old leader, a follower would pass the next client on at once.
     expect(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
     let mut next = connect(&cluster, follower);
+    cluster.allow_exit(leader);
     stopping.send(&["SHUTDOWN"]).unwrap();
     assert_closed(&mut stopping);
     let (_, port) = cluster.address(leader).rsplit_once(':').unwrap();

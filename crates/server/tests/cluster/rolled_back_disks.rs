@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aryavarth_testkit::TestCluster;
+use aryavarth_testkit::{TestCluster, eventually};
 
 use crate::load::Load;
 
@@ -76,12 +76,9 @@ fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
     (0..2).for_each(|node| cluster.kill(node));
     // It serves before the others start. If one answered its check at the start, it would be replaced at once.
     cluster.run(2);
+    cluster.allow_exit(2);
     (0..2).rev().for_each(|node| cluster.start_process(node));
-    let begun = std::time::Instant::now();
-    while cluster.has_said(2, FOUND) == 0 {
-        assert!(begun.elapsed() < aryavarth_testkit::TIMEOUT, "{}", cluster.said(2));
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    cluster.await_log(2, FOUND, 1);
     assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
     cluster.run(2);
     cluster.await_whole();
@@ -115,11 +112,11 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     (1..3).for_each(|node| cluster.run(node));
     let set = cluster.command(1, &["set", "third", "value"]).output().unwrap();
     assert!(set.status.success(), "{set:?}");
+    cluster.allow_exit(1);
     for _ in 0..2 {
         cluster.start_process(0);
         assert_eq!(cluster.await_end(0), REFUSED, "{}", cluster.said(0));
     }
-    assert_eq!(cluster.has_said(0, "panicked"), 0, "{}", cluster.said(0));
     assert!(
         cluster.has_said(0, "has writes that its cluster has lost") >= 2,
         "{}",
@@ -134,18 +131,13 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     assert_eq!(export.output().unwrap().stdout, b"second\n");
     // Node 0 may have reported how far the log of node 1 had come. Then node 1 ends, and its next start
     // goes on, as no other node knows.
-    let begun = std::time::Instant::now();
-    loop {
+    eventually("the others go on", || {
         if cluster.has_ended(1) {
             assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.said(1));
             cluster.run(1);
         }
-        let get = cluster.command(1, &["get", "third"]).output().unwrap();
-        if get.stdout == b"value\n" {
-            break;
-        }
-        assert!(begun.elapsed() < aryavarth_testkit::TIMEOUT, "the others do not go on: {get:?}");
-    }
+        cluster.command(1, &["get", "third"]).output().unwrap().stdout == b"value\n"
+    });
 }
 
 #[test]

@@ -85,6 +85,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     // The oldest nodes leave, so the meta group moves too.
     let (leaving, staying) = left.split_at(left.len() - LAST_NODES);
     let ids: Vec<String> = leaving.iter().map(|node| cluster.id(*node).to_string()).collect();
+    leaving.iter().for_each(|node| cluster.allow_exit(*node));
     let begun = Instant::now();
     for id in ids {
         let (code, said) = cluster.operate(staying[0], &["remove", &id]);

@@ -51,6 +51,7 @@ impl Upgrade {
         self.cluster.set_program(program);
         let (old, new) = (self.nodes[2], self.cluster.add());
         self.lead_with(self.nodes[0]);
+        self.cluster.allow_exit(old);
         self.operate(&["remove", &self.cluster.id(old).to_string()]);
         self.cluster.await_end(old);
         self.cluster.await_whole();

@@ -2,13 +2,12 @@
 //! that is started with it, with a text that names the reason, and no member comes to harm.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use aryavarth_testkit::{Connection, Process, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Log, Process, TestCluster, eventually};
 
 use crate::load::Load;
-use crate::replicated::{ask, connect};
+use crate::replicated::{ask, connect, shown};
 
 /// The exit code of a node that may not run.
 const REFUSED: Option<i32> = Some(14);
@@ -17,15 +16,10 @@ const LATE: Option<i32> = Some(6);
 
 /// Runs a process to its end: its exit code, and what it said.
 fn end(command: &mut Command) -> (Option<i32>, String) {
-    let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
-    let begun = Instant::now();
-    while process.try_wait().unwrap().is_none() && begun.elapsed() < TIMEOUT {
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    // If it did not end by itself, it has no exit code.
-    let _ = process.kill();
-    let output = process.wait_with_output().unwrap();
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let log = Log(file.path().to_owned());
+    let status = Process::spawn(command, &log).unwrap().await_end();
+    (status.and_then(|status| status.code()), log.text())
 }
 
 fn assert_refused(command: &mut Command, why: &[&str]) {
@@ -59,17 +53,12 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
     let nodes = status["nodes"].as_array().unwrap();
     let wiped = nodes.iter().find(|node| node["client"] == client.as_str()).unwrap();
     let words = ["CLUSTER", "REMOVE", &wiped["id"].to_string(), "LOST"];
-    let begun = Instant::now();
-    loop {
-        match Connection::open(cluster.address(0)).unwrap().ask(&words).unwrap() {
-            Reply::Simple(_) => break,
-            // Its last heartbeat came a moment ago.
-            Reply::Error(error) => assert!(error.contains("so it is not lost"), "{error}"),
-            other => panic!("{other:?}"),
-        }
-        assert!(begun.elapsed() < TIMEOUT, "a node that is gone is not taken for lost");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    eventually("the node counts as lost", || {
+        let reply = shown(&connect(&cluster, 0).ask(&words).unwrap());
+        // Its last heartbeat may have come a moment ago.
+        assert!(reply == "OK" || reply.contains("so it is not lost"), "{reply}");
+        reply == "OK"
+    });
     cluster.await_status(0, "a lost node is not removed", |status| {
         status["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "gone")
     });
@@ -110,23 +99,12 @@ fn a_node_of_another_cluster_is_ignored() {
         |other: &TestCluster| cluster.serve(&other.store(0), other.address(0), cluster.peer(2));
     assert_refused(&mut serve(&other), &["has a node", "--join"]);
     other.run(0);
-    let begun = Instant::now();
-    let set = || Connection::open(other.address(0))?.ask(&["SET", "k", "v"]);
-    while !matches!(set(), Ok(Reply::Simple(_))) {
-        assert!(begun.elapsed() < TIMEOUT, "{}", other.said(0));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("the other cluster has a key", || ask(&mut connect(&other, 0), "SET k v") == "OK");
     assert_eq!(other.stop(0), Some(0), "{}", other.said(0));
-    let mut stranger = serve(&other).stderr(Stdio::null()).spawn().unwrap();
+    let stranger = other.start_command(0, &mut serve(&other));
     load.await_more(300);
-    let begun = Instant::now();
-    while cluster.has_said(0, "another cluster") == 0 {
-        assert!(begun.elapsed() < TIMEOUT, "{}", cluster.said(0));
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    assert_eq!(stranger.try_wait().unwrap(), None, "it goes on by itself");
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
+    cluster.await_log(0, "another cluster", 1);
+    drop(stranger);
     cluster.run(2);
     load.judge(&cluster);
 }
@@ -155,20 +133,16 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
     let cluster = TestCluster::start(1, 4);
     let elsewhere = TestCluster::plan(1, 4);
     let address = elsewhere.address(0);
-    let waiting = without_the_secret(&elsewhere).stderr(Stdio::piped()).spawn().unwrap();
-    let begun = Instant::now();
-    while Connection::open(address).is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "it does not wait to be added");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let mut waiting = elsewhere.start_command(0, &mut without_the_secret(&elsewhere));
+    eventually("it waits to be added", || Connection::open(address).is_ok());
     let (code, said) = cluster.operate(0, &["add", address]);
     assert_eq!(code, REFUSED, "{said}");
     let reason = format!("{address} has exited or was refused: see its log");
     assert!(said.contains(&reason), "{said}");
     // And there it is.
-    let output = waiting.wait_with_output().unwrap();
-    let logged = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), REFUSED, "{logged}");
+    let status = waiting.await_end().unwrap();
+    let logged = elsewhere.said(0);
+    assert_eq!(status.code(), REFUSED, "{logged}");
     assert!(logged.contains("secrets differ"), "{logged}");
     assert_eq!(cluster.status(0).unwrap()["nodes"].as_array().unwrap().len(), 1);
 }
@@ -181,12 +155,8 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
     let elsewhere = TestCluster::plan(1, 4);
     let address = elsewhere.address(0);
     let mut command = elsewhere.serve(&elsewhere.store(0), address, elsewhere.peer(0));
-    let mut waiting = command.stderr(Stdio::null()).spawn().unwrap();
-    let begun = Instant::now();
-    while Connection::open(address).is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "it does not wait to be added");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let _waiting = elsewhere.start_command(0, &mut command);
+    eventually("it waits to be added", || Connection::open(address).is_ok());
     let (code, said) = cluster.operate(0, &["add", address, "--within", "1s"]);
     assert_eq!(code, LATE, "{said}");
     assert!(said.contains(&format!("{address} has not joined within 1s")), "{said}");
@@ -195,8 +165,6 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
         let mut nodes = status["nodes"].as_array().unwrap().iter();
         nodes.any(|node| node["client"] == address && node["state"] == "active")
     });
-    waiting.kill().unwrap();
-    waiting.wait().unwrap();
 }
 
 #[test]
@@ -204,23 +172,19 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     let places = TestCluster::plan(4, None);
     let node = |at: usize, words: &[&str]| {
         let mut command = places.serve(&places.store(at), places.address(at), places.peer(at));
-        command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words).stderr(Stdio::null());
+        command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words);
         command
     };
     let await_ok = |at: usize, words: &str| {
-        let begun = Instant::now();
         let mut client = Command::new(crate::program());
         client.args(["--addr", places.address(at), "cli"]).args(words.split(' '));
-        while !client.output().unwrap().status.success() {
-            assert!(begun.elapsed() < TIMEOUT, "{words}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        eventually(words, || client.output().unwrap().status.success());
     };
     let (code, said) = end(&mut node(0, &["--init", "--requirepass", "secret"]));
     assert!(code == Some(2) && said.contains("cluster-secret-file"), "{said}");
 
     for (at, mode) in [(0, &["--init"][..]), (1, &["--init", "--replicated"])] {
-        let _open = Process(node(at, mode).spawn().unwrap());
+        let _open = places.start_command(at, &mut node(at, mode));
         await_ok(at, "SET key value");
         for line in [
             "CONFIG SET requirepass secret",
@@ -239,7 +203,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
 
     // The cluster has stored a password, and its node restarts without the secret.
     let mut closed = places.serve(&places.store(0), places.address(0), places.peer(0));
-    let closed = Process(closed.stderr(Stdio::null()).spawn().unwrap());
+    let closed = places.start_command(0, &mut closed);
     await_ok(0, "ACL CLUSTER-SETUSER default >secret");
     drop(closed);
     let (code, said) = end(&mut node(0, &[]));
@@ -248,7 +212,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     let mut as_redis = node(2, &["--init"]);
     as_redis.env("ARYAVARTH_IMAGE_VARIABLES", "all");
     as_redis.env("REDIS_ARGS", "--requirepass secret --masterauth secret");
-    let _as_redis = Process(as_redis.spawn().unwrap());
+    let _as_redis = places.start_command(2, &mut as_redis);
     await_ok(2, "AUTH secret");
     assert_refused(&mut node(3, &["--join", places.peer(2)]), &["secrets differ"]);
 }

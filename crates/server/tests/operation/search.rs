@@ -1,6 +1,6 @@
 //! One client's indexes and searches cannot take the memory, the cursors or the time of others.
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestServer, eventually};
 
 /// Sends a command whose words are separated by spaces.
 fn ask(client: &mut Connection, line: &str) -> Reply {
@@ -72,7 +72,7 @@ fn a_restart_uses_the_saved_graph() {
     );
     eventually("the graph is incomplete", || is_linked(client));
     client.send(&["SHUTDOWN"]).unwrap();
-    eventually("the server does not end", || !server.is_running());
+    assert_eq!(server.await_end(), Some(0));
     let server = server.start();
     assert!(is_linked(&mut server.client()));
 }

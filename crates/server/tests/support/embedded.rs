@@ -10,7 +10,8 @@ use aryavarth_server::{Error, Running, Server};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_testkit::TestServer;
 
-/// When this is dropped, the server shuts down, which must succeed.
+/// When this is dropped, the server shuts down, which must succeed. A panic in one of its threads
+/// ends the test program.
 pub struct Embedded {
     running: Option<Running>,
     setup: TestServer,
@@ -19,6 +20,7 @@ pub struct Embedded {
 impl Embedded {
     /// A server that is not started yet.
     pub fn new(setup: TestServer) -> Embedded {
+        aryavarth_testkit::exit_on_server_panic();
         Embedded { running: None, setup }
     }
 

@@ -93,6 +93,8 @@ pub struct Outcome {
 thread_local! {
     /// The panics of the simulation that this thread runs.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+    /// The first panic in a task of a scripted cluster. Other panics reach the test by themselves.
+    static TASK_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Records panics in simulations, also those in tasks, which the runtime would swallow.
@@ -102,7 +104,12 @@ fn watch_panics() {
         let default = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             PANICS.with_borrow_mut(|panics| {
-                let Some(panics) = panics else { return default(panic) };
+                let Some(panics) = panics else {
+                    if tokio::task::try_id().is_some() {
+                        TASK_PANIC.set(TASK_PANIC.take().or_else(|| Some(panic.to_string())));
+                    }
+                    return default(panic);
+                };
                 let trace = std::backtrace::Backtrace::capture();
                 let message = format!("{panic}\n{trace}");
                 // A panic during the unwinding of another one ends the process, so both are printed.

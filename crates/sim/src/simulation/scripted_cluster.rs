@@ -2,6 +2,8 @@
 //!
 //! Machines, clocks, disks and network are those of a [run](super::run) without faults, and Raft's
 //! guarantees are checked in the same way. Time passes only while something waits.
+//!
+//! The test fails if a task panics, or if a node ends and the test does not ask why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +47,8 @@ pub struct ScriptedCluster {
     /// First, as its tasks use all the others.
     runtime: Runtime,
     machines: BTreeMap<MachineId, Machine>,
+    /// The machines whose present process has ended, as the test knows.
+    known_ends: Mutex<BTreeSet<MachineId>>,
     clocks: Clocks,
     environment: Environment,
     factor: ReplicationFactor,
@@ -92,6 +96,7 @@ impl ScriptedCluster {
     /// # Panics
     /// If there is no runtime to be had.
     pub fn new(plan: Plan) -> ScriptedCluster {
+        super::watch_panics();
         let runtime = super::paused_runtime();
         let entered = runtime.enter();
         let mut random = Random::new(0);
@@ -103,6 +108,7 @@ impl ScriptedCluster {
         ScriptedCluster {
             runtime,
             machines: BTreeMap::new(),
+            known_ends: Mutex::default(),
             clocks,
             environment,
             factor: plan.factor,
@@ -178,6 +184,7 @@ impl ScriptedCluster {
 
     /// Crashes a node. `plan` decides what remains on its disk.
     pub fn crash(&mut self, machine: MachineId, plan: CrashPlan) {
+        self.check_end(machine);
         let Some(machine) = self.machines.get_mut(&machine) else { return };
         self.runtime.block_on(machine.crash(plan));
         self.clocks.machines().insert(machine.id, machine.disk().clone());
@@ -239,6 +246,7 @@ impl ScriptedCluster {
     /// Lets time pass.
     pub fn wait(&self, span: Duration) {
         self.runtime.block_on(async { tokio::time::sleep(span).await });
+        assert_eq!(self.violation(), None);
     }
 
     /// A connection to a node; none if it does not run.
@@ -327,11 +335,39 @@ impl ScriptedCluster {
 
     /// What happened that must not.
     pub fn violation(&self) -> Option<String> {
+        if let Some(panic) = super::TASK_PANIC.take() {
+            let _entered = self.runtime.enter();
+            self.environment.trace.violation(format_args!("a task {panic}"));
+        }
         self.environment.trace.found()
     }
 
     /// Why a node wants its process to end, if it does.
     pub fn ended(&self, machine: MachineId) -> Option<String> {
+        let why = self.shutdown_reason(machine)?;
+        self.known_ends.lock().insert(machine);
+        Some(why)
+    }
+
+    fn shutdown_reason(&self, machine: MachineId) -> Option<String> {
         self.process(machine).ok()?.running.server.shutdown_reason().map(ToString::to_string)
+    }
+
+    /// Before a process goes: panics if it has ended unnoticed. A failed disk is the test's own work.
+    fn check_end(&self, machine: MachineId) {
+        let is_known = self.known_ends.lock().remove(&machine)
+            || self.disk(machine).is_some_and(SimDisk::is_crashed);
+        if let Some(why) = self.shutdown_reason(machine) {
+            assert!(is_known, "machine {machine} ended unasked; expect it with `!ended`: {why}");
+        }
+    }
+}
+
+impl Drop for ScriptedCluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            assert_eq!(self.violation(), None);
+            self.machines.keys().for_each(|machine| self.check_end(*machine));
+        }
     }
 }

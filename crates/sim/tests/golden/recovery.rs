@@ -155,3 +155,11 @@ fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
     assert!(outcomes.iter().any(|(new, _)| (1..KEYS.len()).contains(new)), "{outcomes:?}");
     assert!(outcomes.iter().all(|(new, warns)| *new == 0 || *warns), "{outcomes:?}");
 }
+
+#[test]
+#[should_panic(expected = "a task panicked")]
+fn a_panic_in_a_task_fails_a_script() {
+    let mut session = begin("!growing 1");
+    session.cluster().inspect(MachineId(1), |_| drop(tokio::spawn(async { panic!("planted") })));
+    session.perform("!sleep 20ms");
+}

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::connection::Connection;
 use crate::reply::Reply;
+use crate::watch::check_processes;
 
 /// Timeout for finding a node that answers.
 const SEARCH: Duration = Duration::from_secs(15);
@@ -86,6 +87,7 @@ impl Client {
                     return Outcome::Unknown;
                 }
             }
+            check_processes();
             std::thread::sleep(Duration::from_millis(20));
             if self.habit == Habit::Stays {
                 break;

@@ -17,7 +17,8 @@ pub use self::network::{Namespace, Network};
 pub use self::proxies::{Lines, Weather};
 use crate::connection::Connection;
 use crate::ports::free_port;
-use crate::process::{Log, Process, end_with_thread, isolated, program, send_signal};
+use crate::process::{Log, Process, end_with_thread, isolated, program};
+use crate::wait::{TIMEOUT, poll};
 
 /// The ports of nodes that have a machine of their own.
 pub const CLIENT_PORT: u16 = 6379;
@@ -239,6 +240,11 @@ impl TestCluster {
         process
     }
 
+    /// Starts a command of [`serve`](TestCluster::serve), with the log of a node. Returns at once.
+    pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
+        Process::spawn(command, &self.log(node)).unwrap()
+    }
+
     /// Starts one more node on this machine; its number.
     pub fn add(&mut self) -> usize {
         self.add_site();
@@ -262,6 +268,13 @@ impl TestCluster {
     /// How often a node has logged this.
     pub fn has_said(&self, node: usize, what: &str) -> usize {
         self.said(node).matches(what).count()
+    }
+
+    /// Waits until a node has logged this at least `times` times.
+    #[track_caller]
+    pub fn await_log(&self, node: usize, what: &str, times: usize) {
+        let found = poll(TIMEOUT, || (self.has_said(node, what) >= times).then_some(()));
+        assert!(found.is_some(), "node {node} does not log {what:?}:\n{}", self.said(node));
     }
 
     pub fn address(&self, node: usize) -> &str {
@@ -291,7 +304,12 @@ impl TestCluster {
     }
 
     pub fn signal(&self, node: usize, signal: &str) {
-        send_signal(&self.process(node), signal);
+        self.sites[node].process.as_ref().unwrap().signal(signal);
+    }
+
+    /// The present process of a node may end by itself, as after its removal.
+    pub fn allow_exit(&self, node: usize) {
+        self.sites[node].process.as_ref().unwrap().allow_exit();
     }
 
     /// Ends a node without a word.
@@ -305,7 +323,7 @@ impl TestCluster {
         self.await_end(node)
     }
 
-    /// Whether a node that was started has ended by itself.
+    /// Whether a node has ended by itself, which the test must have allowed.
     pub fn has_ended(&mut self, node: usize) -> bool {
         let process = self.sites[node].process.as_mut();
         process.is_some_and(|process| process.status().is_some())
@@ -342,7 +360,7 @@ impl Drop for TestCluster {
                 eprintln!("--- the leaders, as node {node} knows them: {}", self.leaders(node));
             }
         }
-        self.sites.iter_mut().for_each(|site| site.process = None);
+        self.sites.iter_mut().for_each(|site| drop(site.process.take()));
         if std::thread::panicking() {
             for node in 0..self.sites.len() {
                 eprintln!("--- node {node}, the end of its log:\n{}", self.log(node).end());

@@ -1,0 +1,147 @@
+//! Fails a test if one of its servers panics, crashes or ends unasked.
+//!
+//! Each [`Process`](crate::Process) is checked in every wait of the thread that has started it, and
+//! once more after its end. The failure is a panic, so no retry of a request can hide it.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, ExitStatus};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
+
+use rustix::process::Signal;
+
+use crate::process::last_lines;
+
+/// The messages of the server's panic hook, of Rust's own, and of the server's crash handler.
+const PANIC_MESSAGES: [&str; 3] = ["thread panicked", "panicked at", "process crashed by"];
+/// The exit code of a server after a panic. Its log may be in a file that the test does not know.
+const PANICKED: i32 = 15;
+const CRASHES: [Signal; 4] = [Signal::ABORT, Signal::BUS, Signal::ILL, Signal::SEGV];
+
+thread_local! {
+    static STARTED: RefCell<Vec<Weak<Watch>>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) struct Watch(Mutex<Watched>);
+
+pub(crate) struct Watched {
+    pub child: Child,
+    pub may_exit: bool,
+    log: File,
+    /// What this process has logged until the last check.
+    output: Vec<u8>,
+}
+
+impl Watch {
+    /// `log` is at the position where the output of `child` begins.
+    pub fn begin(child: Child, log: File) -> Arc<Watch> {
+        let watched = Watched { child, may_exit: false, log, output: Vec::new() };
+        let watch = Arc::new(Watch(Mutex::new(watched)));
+        STARTED.with_borrow_mut(|started| {
+            started.retain(|watch| watch.strong_count() > 0);
+            started.push(Arc::downgrade(&watch));
+        });
+        watch
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Watched> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Watched {
+    /// Panics if the process has failed. Returns its status, or `None` while it runs.
+    pub fn check(&mut self) -> Option<ExitStatus> {
+        let status = self.child.try_wait().unwrap();
+        let Some(fault) = self.fault(status) else { return status };
+        let end = last_lines(&String::from_utf8_lossy(&self.output));
+        let report = format!("process {} {fault}\n{end}", self.child.id());
+        assert!(std::thread::panicking(), "{report}");
+        eprintln!("{report}");
+        status
+    }
+
+    fn fault(&mut self, status: Option<ExitStatus>) -> Option<String> {
+        // The last line may have been incomplete.
+        let unchecked = self.output.iter().rposition(|byte| *byte == b'\n').unwrap_or(0);
+        self.log.read_to_end(&mut self.output).unwrap();
+        let text = String::from_utf8_lossy(&self.output[unchecked..]);
+        let is_panic = |line: &&str| PANIC_MESSAGES.iter().any(|message| line.contains(message));
+        if let Some(line) = text.lines().find(is_panic) {
+            return Some(format!("logged a panic: {line}"));
+        }
+        let status = status?;
+        let has_crashed = status.code() == Some(PANICKED)
+            || CRASHES.iter().any(|signal| status.signal() == Some(signal.as_raw()));
+        (has_crashed || !self.may_exit).then(|| format!("ended unasked, {status}"))
+    }
+
+    pub fn kill(&mut self) {
+        if self.child.try_wait().unwrap().is_none() {
+            self.child.kill().unwrap();
+            // A process that was already exiting has another status.
+            self.may_exit |= self.child.wait().unwrap().signal() == Some(Signal::KILL.as_raw());
+        }
+        self.check();
+    }
+}
+
+/// Panics if a process that this thread has started has failed.
+pub fn check_processes() {
+    for watch in STARTED.with_borrow(Vec::clone).iter().filter_map(Weak::upgrade) {
+        watch.lock().check();
+    }
+}
+
+/// For servers within the test program: a panic in one of their threads ends the program, as it
+/// ends a server. Many such threads are never joined, and a runtime ignores the panics of tasks.
+pub fn exit_on_server_panic() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let default = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            let thread = std::thread::current();
+            let Some(name) = thread.name().filter(|name| name.starts_with("aryavarth-")) else {
+                return default(panic);
+            };
+            // The output of `eprintln` is captured, and would be lost.
+            let _ = writeln!(io::stderr(), "server thread {name} {panic}");
+            std::process::exit(PANICKED);
+        }));
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::{Log, Process, eventually};
+
+    fn shell(script: &str) -> Process {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        Process::spawn(Command::new("sh").args(["-c", script]), &Log(file.path().into())).unwrap()
+    }
+
+    #[test]
+    #[should_panic(expected = "ended unasked, exit status: 0")]
+    fn an_exit_ends_each_wait() {
+        let _process = shell("exit 0");
+        eventually("never", || false);
+    }
+
+    #[test]
+    #[should_panic(expected = "logged a panic")]
+    fn a_panic_fails_although_the_process_goes_on() {
+        let _process = shell("echo thread panicked; kill -STOP $$");
+        eventually("never", || false);
+    }
+
+    #[test]
+    #[should_panic(expected = "exit status: 15")]
+    fn a_panic_is_no_expected_exit() {
+        assert_eq!(shell("exit 14").await_end().unwrap().code(), Some(14));
+        shell("exit 15").await_end();
+    }
+}
