@@ -31,6 +31,22 @@ lifecycle() {
     run_lifecycle --event compress,kill,backup-server,be-followed,export-rdb --seeds 0..2 --length 4 --jobs 2
     run_lifecycle --replay crates/lifecycle/scripts/*.txt
     run_lifecycle --event be-resumed --setting topology=replicated,changes-keep=yes --seeds 0..2 --length 1 --jobs 2
+    planted_panics
+}
+
+# The panic fires once, so a harness that repeats the run would pass.
+planted_panics() {
+    local topology
+    for topology in single replicated; do
+        touch "$SCRATCH/planted"
+        if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted "$PROGRAMS/aryavarth-lifecycle" \
+            --setting "topology=$topology" --seeds 0..1 --length 1 --shrink-seconds 0 >"$SCRATCH/report" 2>&1; then
+            fail "the lifecycle test has missed a panic"
+        fi
+        grep -q 'logged a panic.*planted panic' "$SCRATCH/report" || fail "$(cat "$SCRATCH/report")"
+    done
+    need_programs python3
+    crates/testkit/python/test "$PROGRAMS/aryavarth-server"
 }
 
 # Neither Debian nor conda-forge has RedisBloom or RedisJSON. This copy is a third party's, so it is pinned, and runs without privileges.

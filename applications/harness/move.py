@@ -23,7 +23,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from processes import Failed, Process, free_port, wait_for
+from processes import Failed, ServerProcess, free_port, wait_for
 
 from . import applications
 from .protocol import ask
@@ -112,7 +112,7 @@ class Volume:
     def served_by(self, program):
         """Starts a server, and stops it as a service manager does."""
         environment = os.environ | {"ARYAVARTH_ADMIN_ADDRESS": ""}
-        self.process = Process([program, *self.options], self.log, env=environment)
+        self.process = ServerProcess([program, *self.options], self.log, env=environment)
         try:
             wait_for("the server to load its data", lambda: ask(self.url, "DBSIZE") >= 0, self.process)
             yield

@@ -3,7 +3,7 @@
 import json
 import signal
 
-from processes import Process, free_port, wait_for
+from processes import ServerProcess, free_port, wait_for
 
 from .protocol import ask
 
@@ -22,7 +22,7 @@ class Machine:
         self.processes = []
 
     def start(self):
-        self.processes = [Process(command, self.log) for command in self.commands]
+        self.processes = [ServerProcess(command, self.log) for command in self.commands]
         wait_for(f"{self.sentinel_url} to answer", lambda: ask(self.sentinel_url, "PING"), self.processes[0])
 
     def signal(self, number):

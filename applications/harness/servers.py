@@ -7,7 +7,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from processes import Process, free_port, wait_for
+from processes import ServerProcess, free_port, wait_for
 
 from .protocol import ask
 
@@ -82,7 +82,7 @@ class Node:
 
     def start(self):
         """Returns when the node answers."""
-        self.process = Process(self.arguments, self.log)
+        self.process = ServerProcess(self.arguments, self.log)
         wait_for(f"{self.url} to answer", lambda: ask(self.url, "PING") == "PONG", self.process)
 
     def kill(self):

@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 from suite.connection import Connection, Failed, fail, request
-from processes import Process, free_port, wait_for  # `suite` adds its folder to the path
+from processes import ServerProcess, free_port, wait_for  # `suite` adds its folder to the path
 
 REQUESTS = 16_000
 TIMED_REQUESTS, ROUNDS = 100_000, 51
@@ -54,7 +54,7 @@ def server(command, directory):
     """Starts a server, and gives its port and process."""
     port = free_port()
     options = ["--port", str(port), "--dir", f"{directory}/store", "--admin-address", "", "--durability", "os"]
-    process = Process(command + options)
+    process = ServerProcess(command + options)
 
     def answers():
         with Connection(port) as client:

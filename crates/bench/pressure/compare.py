@@ -194,6 +194,9 @@ def run_part(server, part, rows, generator, options):
     with tempfile.TemporaryDirectory(dir=options.dir) as scratch, Container(Path(scratch, "data"), limit) as container:
         arguments = shlex.split(OPTIONS[server.kind].format(port=container.port))
         container.spawn([*server.command, "--dir", container.directory, *arguments])
+        if server.kind != "aryavarth":
+            # If another server runs out of memory, that is a result.
+            container.process.allow_exit()
         container.await_data()
         for row in rows:
             try:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
-from processes import Failed, Process, free_port, wait_for  # noqa: E402
+from processes import Failed, ServerProcess, free_port, wait_for  # noqa: E402
 from resp import Connection  # noqa: E402
 
 ROOT = Path("/sys/fs/cgroup")
@@ -72,7 +72,7 @@ class Container:
     def spawn(self, arguments):
         """The process joins the groups before it runs the server, so that all its memory counts."""
         join = "".join(f"echo $$ >{group}/cgroup.procs && " for group in {self.memory, self.io})
-        self.process = Process(["sh", "-c", join + 'exec "$@"', "sh", *arguments], self.directory.with_suffix(".log"))
+        self.process = ServerProcess(["sh", "-c", join + 'exec "$@"', "sh", *arguments], self.directory.with_suffix(".log"))
 
     def ask(self, *commands):
         """Sends commands on a new connection, and returns the last reply."""

@@ -15,8 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import plot
-from container import Container, Failed, Process, free_port, wait_for
+from container import Container, Failed, free_port, wait_for
 from generator import Generator
+from processes import Process  # `container` adds its folder to the path
 
 CHARTS = [["requests_per_second"], ["p99_ms"], ["memory_mb", "heap_mb"], ["disk_mb"]]
 COLUMNS = ["seconds", "work", *(column for chart in CHARTS for column in chart), "errors", "missing", "oom_kills"]
@@ -54,7 +55,7 @@ class Run:
 
     def stop(self, node, how):
         """Returns the arguments for the next start."""
-        self.check_alive()
+        self.check_memory()
         arguments = self.running.pop(node)
         node.process.stop(how, TIMEOUT)
         if how == signal.SIGTERM and node.process.returncode:
@@ -66,14 +67,10 @@ class Run:
         log.write_text("")
         return Process([self.options.programs / "aryavarth", "--addr", f"127.0.0.1:{node.port}", *arguments], log)
 
-    def check_alive(self):
+    def check_memory(self):
         for node in self.nodes:
             if node.oom_kills():
                 raise Failed(f"{node.directory.name} was killed for memory: {node.process.report()}")
-            # Another thread may stop a node meanwhile. It removes it from `running` first.
-            process = node.process
-            if process.poll() is not None and node in self.running and process is node.process:
-                raise Failed(f"{node.directory.name} has ended: {process.report()}")
 
     def sample(self, work, report=None):
         """Without a report, no requests were sent."""
@@ -95,7 +92,7 @@ class Run:
         self.note(work)
         for report in self.generator.reports(node.port, work, self.options.keys, *shape, options):
             self.sample(work, report)
-            self.check_alive()
+            self.check_memory()
             requests += report.requests
             if report.missing or (report.errors and work != "soak"):
                 raise Failed(f"{work}: {report.missing:.0f} keys are missing, {report.errors:.0f} requests failed")
@@ -138,7 +135,7 @@ def many_keys(run):
 
 def leader_of(run):
     def find():
-        run.check_alive()
+        run.check_memory()
         for node in list(run.running):
             with contextlib.suppress(OSError):
                 if node.ask("ROLE")[0] == "master":
@@ -225,7 +222,7 @@ def endurance(run):
             # A change of the leader closes all connections.
             if any(sample["missing"] for sample in run.samples):
                 raise
-            run.check_alive()
+            run.check_memory()
             run.note("connections lost", str(error))
             time.sleep(1)
     follower = operator.result()
@@ -266,7 +263,7 @@ def main():
         run = Run(options, scratch, nodes, stack.enter_context(options.out.with_suffix(".csv").open("w", newline="")))
         try:
             options.scenario(run)
-            run.check_alive()
+            run.check_memory()
         except (Failed, OSError) as error:
             run.sample("failed")
             sys.exit(f"FAILED: {error}" + "".join(f"\n{node.process.report()}" for node in nodes if node.process))

@@ -60,7 +60,7 @@ class Cluster:
         return self.nodes[-1]
 
     def spawn(self, node, arguments):
-        node.process = self.workspace.start(arguments, log=node.directory.with_suffix(".log"))
+        node.process = self.workspace.start_server(arguments, log=node.directory.with_suffix(".log"))
 
     def wait(self, what, condition, timeout=120):
         # Replies may be errors or incomplete while nodes start.

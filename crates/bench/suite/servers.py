@@ -80,7 +80,7 @@ class Server:
         own = {"aryavarth": ["--admin-address", f"127.0.0.1:{free_port()}"], "kvrocks": ["--log-dir", "stdout"]}
         arguments = [getattr(self.workspace.tools, self.setup.program), *own.get(self.setup.program, [])]
         arguments += ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.directory, *shlex.split(self.setup.options)]
-        self.process = self.workspace.start(arguments, log=self.directory.with_suffix(".log"))
+        self.process = self.workspace.start_server(arguments, log=self.directory.with_suffix(".log"))
         deadline = time.monotonic() + 120
         # `wait_for` polls too rarely to time a start.
         while self.process.poll() is None and time.monotonic() < deadline:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from processes import Process
+from processes import Process, ServerProcess
 
 from .connection import fail
 
@@ -73,9 +73,14 @@ class Workspace:
         self.running.append(Process(arguments, preexec_fn=detach, **options))
         return self.running[-1]
 
+    def start_server(self, arguments, log):
+        self.running.append(ServerProcess(arguments, log, preexec_fn=detach))
+        return self.running[-1]
+
     def kill(self, process):
         if process in self.running:
             self.running.remove(process)
+            process.kill()
             signal_group(process, signal.SIGKILL)
             process.wait()
 

@@ -22,7 +22,7 @@ def serve(host="127.0.0.1"):
         identity = {"name": "test", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
         users.write_text(json.dumps({"identities": [identity]}))
         ports = {f"{part}.port{kind}": processes.free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
-        server = processes.Process(
+        server = processes.ServerProcess(
             ["weed", "server", f"-dir={folder}", f"-ip={host}", "-s3", f"-s3.config={users}", "-s3.port.iceberg=0",
              "-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0",
              f"-filer.localSocket={folder}/filer", f"-s3.localSocket={folder}/s3",

@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
-from processes import Process, free_port, wait_for  # noqa: E402
+from processes import ServerProcess, free_port, wait_for  # noqa: E402
 from resp import Connection, value  # noqa: E402
 
 PASSWORD = "open-sesame"
@@ -29,7 +29,7 @@ class Server:
         self.start()
 
     def start(self):
-        self.process = Process(self.command, self.log)
+        self.process = ServerProcess(self.command, self.log)
 
     def stop(self):
         self.process.stop()

@@ -29,7 +29,7 @@ import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
-from processes import Failed, Process, free_port, wait_for  # noqa: E402
+from processes import Failed, ServerProcess, free_port, wait_for  # noqa: E402
 from resp import Connection  # noqa: E402
 
 HERE = Path(__file__).resolve().parent
@@ -476,7 +476,7 @@ class Server:
         self.start()
 
     def start(self):
-        self.process = Process(self.arguments, self.log)
+        self.process = ServerProcess(self.arguments, self.log)
         self.connect()
 
     def connect(self):
@@ -663,7 +663,7 @@ def main():
             sequences += 1
             try:
                 difference = pair.run(generator, steps)
-            except Failed as failure:
+            except (Failed, SystemExit) as failure:
                 sys.exit(f"--type {family} --seed {seed}: {failure}")
             if difference and kind(difference) not in reported:
                 reported.add(kind(difference))

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
-from processes import Process, free_port, wait_for  # noqa: E402
+from processes import ServerProcess, free_port, wait_for  # noqa: E402
 from resp import Connection  # noqa: E402
 
 LIST = Path(__file__).resolve().with_suffix(".txt")
@@ -37,7 +37,7 @@ def rows(connection, docs):
 def commands(program):
     with tempfile.TemporaryDirectory() as directory:
         port = free_port()
-        server = Process([program, "--port", port, "--save", "", "--dir", directory], Path(directory, "log"))
+        server = ServerProcess([program, "--port", port, "--save", "", "--dir", directory], Path(directory, "log"))
         try:
             with wait_for("the server answers", lambda: Connection(("127.0.0.1", port), 20), server) as connection:
                 return sorted(rows(connection, connection.ask("COMMAND", "DOCS")))
