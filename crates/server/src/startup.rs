@@ -163,8 +163,17 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 }
 
 /// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
-pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result<Running> {
-    let disk: Arc<dyn Disk> = Arc::new(os_disk());
+pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
+    start_node_on(Arc::new(os_disk()), config, sources, start)
+}
+
+/// As [`start_node`], for tests that wrap the real disk.
+pub fn start_node_on(
+    disk: Arc<dyn Disk>,
+    mut config: Config,
+    sources: &Sources,
+    start: Start,
+) -> Result<Running> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
     own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;

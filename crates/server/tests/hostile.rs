@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::{Server, start_on};
 use aryavarth_settings::Config;
-use aryavarth_testkit::{TestServer, eventually};
+use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
 use aryavarth_topology::sealed;
 use aryavarth_values::types::ValueType;
 
@@ -23,29 +23,29 @@ mod embedded;
 
 use self::embedded::Embedded;
 
-/// How long a test waits for what should come at once.
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// A wait that is too long even for an unoptimised build on a busy machine.
-const STALL: Duration = Duration::from_secs(2);
-
 // --- a server and its clients ---
 
-struct Host(Embedded);
+struct Host {
+    embedded: Embedded,
+    disk: Arc<SimDisk>,
+}
 
 impl Host {
     fn start(settings: &[(&str, &str)]) -> Host {
         let setup =
             TestServer::new().set("dir", "/store").set("durability", "os").set_all(settings);
         let disk = Arc::new(SimDisk::new());
-        Host(Embedded::start_by(setup, |config, sources| start_on(disk, config, sources)))
+        let embedded =
+            Embedded::start_by(setup, |config, sources| start_on(disk.clone(), config, sources));
+        Host { embedded, disk }
     }
 
     fn server(&self) -> &Arc<Server> {
-        self.0.server()
+        self.embedded.server()
     }
 
     fn client(&self) -> Client {
-        Client { stream: self.0.stream() }
+        Client { stream: self.embedded.stream() }
     }
 
     /// Waits until something is so.
@@ -58,7 +58,7 @@ impl Host {
         let begun = Instant::now();
         let mut client = self.client();
         assert_eq!(client.ask(b"SET other 1\r\nGET other\r\n", 12), "+OK\r\n$1\r\n1\r\n");
-        aryavarth_testkit::assert_undisturbed(begun.elapsed(), STALL);
+        aryavarth_testkit::assert_undisturbed(begun.elapsed());
     }
 }
 
@@ -142,13 +142,13 @@ fn a_value_is_read_once_however_often_its_key_is_given() {
         let words = command.iter().copied().chain(std::iter::repeat_n(&b"k"[..], TIMES));
         request(&words.collect::<Vec<_>>())
     };
-    let begun = Instant::now();
+    let before = host.disk.bytes_read();
     assert_eq!(client.ask(&repeated(&[b"EXISTS"]), 9), format!(":{TIMES}\r\n"));
     let length = format!(":{}\r\n", long.len());
     assert_eq!(client.ask(&repeated(&[b"BITOP", b"XOR", b"d"]), length.len()), length);
     assert_eq!(client.ask(&repeated(&[b"DEL"]), 4), ":1\r\n");
-    // To read the value each time would take minutes.
-    assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
+    let times_read = (host.disk.bytes_read() - before) / long.len() as u64;
+    assert!((1..20).contains(&times_read), "{times_read}");
 }
 
 // --- unread replies ---
@@ -472,25 +472,21 @@ fn two_thousand_idle_clients_take_no_buffers() {
 #[test]
 fn who_does_not_log_in_is_closed() {
     assert_eq!(Config::default().auth_timeout.0, Duration::from_secs(60));
-    let host = Host::start(&[("requirepass", "secret"), ("auth-timeout", "300ms")]);
+    let host = Host::start(&[("requirepass", "secret")]);
     let mut known = host.client();
     assert_eq!(known.ask(b"AUTH secret\r\n", 5), "+OK\r\n");
-    let mut silent = host.client();
-    let mut chatty = host.client();
-    let begun = Instant::now();
-    let mut refused = 0;
-    while chatty.stream.write_all(b"PING\r\n").is_ok() {
-        refused += 1;
-        assert!(begun.elapsed() < TIMEOUT, "talking keeps it in");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    assert!(chatty.rest().starts_with("-NOAUTH Authentication required.\r\n") && refused > 5);
-    assert_eq!(silent.rest(), "");
-    // It may announce nothing large either.
+    // A stranger may announce nothing large.
     let mut greedy = host.client();
     greedy.send(b"*1\r\n$16385\r\n");
     assert_eq!(greedy.rest(), "-ERR Protocol error: unauthenticated bulk length\r\n");
-    std::thread::sleep(Duration::from_millis(300));
+    let begun = Instant::now();
+    let mut silent = host.client();
+    let mut chatty = host.client();
+    assert_eq!(chatty.ask(b"PING\r\n", 7), "-NOAUTH");
+    assert_eq!(known.ask(b"CONFIG SET auth-timeout 300ms\r\n", 5), "+OK\r\n");
+    eventually("requests do not keep it open", || chatty.stream.write_all(b"PING\r\n").is_err());
+    assert!(begun.elapsed() >= Duration::from_millis(100));
+    assert_eq!(silent.rest(), "");
     assert_eq!(known.ask(b"PING\r\n", 7), "+PONG\r\n");
 }
 
@@ -530,14 +526,12 @@ fn watched_keys_cost_time_and_memory_by_their_number_only() {
     let keys: Vec<Vec<u8>> = (0..100_000).map(|key| format!("key:{key}").into_bytes()).collect();
     let words = std::iter::once(&b"WATCH"[..]).chain(keys.iter().map(Vec::as_slice));
     let watch = request(&words.collect::<Vec<_>>());
-    let begun = Instant::now();
+    // A search through all keys for each one would take so long that no reply arrives.
     client.ask(&watch, 5);
     // The same keys again: each has to be looked up.
     client.ask(&watch, 5);
     host.wait_until("their memory", |server| server.data.memory.total() > 100_000 * 100);
     assert_eq!(client.ask(b"UNWATCH\r\n", 5), "+OK\r\n");
-    // An unoptimised build takes seconds. A search through all keys for each would take minutes.
-    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
     host.wait_until("their end", |server| server.data.memory.total() < 1 << 20);
     host.assert_undisturbed();
 }
@@ -635,11 +629,10 @@ fn a_large_value_whose_key_repeats_is_read_once() {
     let add = [&b"SADD"[..], b"set"].into_iter().chain(members.iter().map(Vec::as_slice));
     let added = client.ask(&request(&add.collect::<Vec<_>>()), 8);
     assert_eq!(added, ":20000\r\n");
-    let begun = Instant::now();
-    let unite = [&b"SUNIONSTORE"[..], b"union"].into_iter().chain([&b"set"[..]; 1000]);
+    // To read the set each time would take so long that no reply arrives.
+    let unite = [&b"SUNIONSTORE"[..], b"union"].into_iter().chain(vec![&b"set"[..]; 100_000]);
     let united = client.ask(&request(&unite.collect::<Vec<_>>()), 8);
     assert_eq!(united, ":20000\r\n");
-    assert!(begun.elapsed() < STALL, "{:?}", begun.elapsed());
 }
 
 #[test]

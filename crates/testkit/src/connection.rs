@@ -20,12 +20,16 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `IP:PORT`. Replies must arrive within a few seconds.
+    /// Connects to `IP:PORT`. Replies must arrive within [`TIMEOUT`].
     pub fn open(address: &str) -> io::Result<Connection> {
+        Connection::probe(address)?.with_timeout(TIMEOUT)
+    }
+
+    /// Gives up after a few seconds, for a caller that then tries again or elsewhere.
+    pub fn probe(address: &str) -> io::Result<Connection> {
         let address = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, NODE_CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(NODE_TIMEOUT))?;
         Connection { input: BufReader::new(stream.into()) }.with_timeout(NODE_TIMEOUT)
     }
 
@@ -35,9 +39,10 @@ impl Connection {
             .with_timeout(TIMEOUT)
     }
 
-    /// Changes the timeout for replies.
+    /// Changes the timeout for requests and replies.
     pub fn with_timeout(self, timeout: Duration) -> io::Result<Connection> {
         self.input.get_ref().set_read_timeout(Some(timeout))?;
+        self.input.get_ref().set_write_timeout(Some(timeout))?;
         Ok(self)
     }
 

@@ -440,11 +440,10 @@ mod tests {
     /// A matcher that tries each position by itself takes quadratic time or worse for each of
     /// these.
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test is about time")]
     fn no_pattern_takes_long() {
         let text = vec![b'a'; MAX_TEXT];
         let half = MAX_TEXT / 2;
-        let begun = std::time::Instant::now();
+        let begun = aryavarth_testkit::thread_cpu_time();
         for pattern in [
             [b"*", &b"a".repeat(half)[..], b"b*"].concat(),
             [b"*", &b"?".repeat(half)[..], b"b*"].concat(),
@@ -454,7 +453,7 @@ mod tests {
         ] {
             assert!(!matches(&pattern, &text));
         }
-        let took = begun.elapsed();
+        let took = aryavarth_testkit::thread_cpu_time() - begun;
         assert!(took < std::time::Duration::from_secs(60), "{took:?}");
     }
 

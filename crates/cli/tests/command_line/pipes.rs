@@ -51,7 +51,7 @@ fn a_reader_may_use_the_store_before_it_reads_on() {
         let mut reader = BufReader::with_capacity(64, child.stdout.take().unwrap());
         let mut line = String::new();
         reader.read_line(&mut line).unwrap();
-        place.run(&["--wait", "30s", "set", "other", "value"]).success();
+        place.run(&["--lock-timeout", "1m", "set", "other", "value"]).success();
         let lines = 1 + reader.lines().map(Result::unwrap).count();
         assert!(child.wait().unwrap().success(), "{arguments:?}");
         assert!(lines >= 20_000, "{arguments:?}: {lines}");

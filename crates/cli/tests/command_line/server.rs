@@ -1,5 +1,6 @@
 //! Commands on a server.
 
+use aryavarth_testkit::{eventually, send_signal};
 use aryavarth_values::rdb::{self, Object};
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
@@ -174,12 +175,11 @@ fn an_export_that_a_signal_ends_leaves_nothing_behind() {
         .args(["--addr", &remote.address, "--wait", "1m", "export", "out.jsonl"])
         .spawn()
         .unwrap();
-    while files() == 0 {
+    eventually("the export begins", || {
         assert_eq!(child.try_wait().unwrap(), None, "it ended by itself");
-        std::thread::sleep(std::time::Duration::from_millis(2));
-    }
-    let pid = child.id().to_string();
-    assert!(std::process::Command::new("kill").arg(pid).status().unwrap().success());
+        files() > 0
+    });
+    send_signal(&child.id().to_string(), "-TERM");
     assert_eq!(child.wait().unwrap().code(), None, "the signal ends it");
     assert_eq!(files(), 0);
 }

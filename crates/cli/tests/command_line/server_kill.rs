@@ -15,9 +15,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestServer, request, take};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request, take};
 
 use crate::Place;
 
@@ -235,11 +234,7 @@ fn load<R>(
             let (socket, replies) = (&socket, &replies);
             scope.spawn(move || known.work(client, socket, replies));
         }
-        let begun = Instant::now();
-        while replies.load(Ordering::Relaxed) < enough {
-            assert!(begun.elapsed() < TIMEOUT, "only {replies:?} replies");
-            std::thread::sleep(Duration::from_micros(100));
-        }
+        eventually("enough replies", || replies.load(Ordering::Relaxed) >= enough);
         end(server)
     })
 }

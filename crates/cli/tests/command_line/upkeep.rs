@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use aryavarth_testkit::send_signal;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::{Value, json};
@@ -78,8 +79,9 @@ fn a_restore_that_a_signal_ends_leaves_nothing_behind() {
         while !target.join("unfinished-copy").exists() && child.try_wait().unwrap().is_none() {
             std::thread::sleep(std::time::Duration::from_micros(200));
         }
-        let pid = child.id().to_string();
-        let _ = std::process::Command::new("kill").arg(&pid).status().unwrap();
+        if child.try_wait().unwrap().is_none() {
+            send_signal(&child.id().to_string(), "-TERM");
+        }
         if child.wait().unwrap().code().is_none() && !target.join("segments").exists() {
             assert!(!place.path("new").exists(), "the signal left something behind");
             return;

@@ -9,16 +9,13 @@ use std::time::{Duration, Instant};
 
 use aryavarth_client::Connection;
 use aryavarth_resp::{Command, Value, cmd};
+pub use aryavarth_testkit::TIMEOUT;
 use aryavarth_testkit::TestServer;
 
 /// Of the address space, in KiB.
 const ADDRESS_SPACE: u32 = 2_000_000;
 /// The longest argument, in bytes.
 pub const LONGEST: usize = 32 << 20;
-/// A wait that is too long even for an unoptimised build on a busy machine.
-const STALL: Duration = Duration::from_secs(5);
-/// How long a command may take before the client leaves.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Held while a server runs. An attack uses the whole machine, and would delay the clients of another test.
 static MACHINE: Mutex<()> = Mutex::new(());
@@ -99,7 +96,7 @@ impl Watch {
     pub fn assert_undisturbed(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
-        aryavarth_testkit::assert_undisturbed(longest, STALL);
+        aryavarth_testkit::assert_undisturbed(longest);
     }
 }
 

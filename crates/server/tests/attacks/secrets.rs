@@ -6,6 +6,7 @@ use std::os::unix::fs::chown;
 use std::time::{Duration, Instant};
 
 use aryavarth_resp::{Value, cmd};
+use aryavarth_testkit::eventually;
 use socket2::{Domain, Socket, Type};
 
 use super::process::{Server, TIMEOUT, words};
@@ -68,11 +69,14 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
     for client in &mut outdated {
         client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
     }
-    let began = Instant::now();
-    for _ in 0..100 {
-        assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
-        assert!(began.elapsed() < Duration::from_secs(7), "right logins take turns");
-    }
+    // Delayed logins are 100 ms apart, so five of them are never this fast.
+    eventually("right logins are not delayed", || {
+        let began = Instant::now();
+        for _ in 0..5 {
+            assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
+        }
+        began.elapsed() < Duration::from_millis(300)
+    });
 }
 
 #[test]
@@ -114,11 +118,7 @@ fn other_users_can_read_no_copy_of_the_data() {
             find.arg(directory).args(["-type", "f", "-size", "+0", "-perm", mode]);
             String::from_utf8(find.output().unwrap().stdout).unwrap()
         };
-        let began = Instant::now();
-        while files("/400").lines().count() < 2 {
-            assert!(began.elapsed() < TIMEOUT, "{directory:?} stays empty");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        eventually("the files are written", || files("/400").lines().count() >= 2);
         assert_eq!(files("/077"), "");
     }
 }

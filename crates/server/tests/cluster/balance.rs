@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually_some};
 use aryavarth_topology::Slot;
 use aryavarth_topology::status::{ClusterStatus, Condition, ShardStatus};
 
@@ -63,13 +63,10 @@ pub fn keys_before(end: u16, count: usize) -> Vec<String> {
 
 /// Sends a request that may be repeated, until it is answered.
 pub fn insist(client: &mut Client, words: &[&str]) -> Reply {
-    let begun = Instant::now();
-    loop {
-        match client.ask(words) {
-            Outcome::Answered(reply) => return reply,
-            other => assert!(begun.elapsed() < TIMEOUT, "{:?}: {other:?}", &words[..2]),
-        }
-    }
+    eventually_some(&words[..2].join(" "), || match client.ask(words) {
+        Outcome::Answered(reply) => Some(reply),
+        _ => None,
+    })
 }
 
 pub fn fill(cluster: &TestCluster, keys: &[String], length: usize) {
@@ -112,7 +109,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let cluster = TestCluster::plan(3, None).with(settings).begun();
     let (keys, begun) = (keys_before(5456, 200), Instant::now());
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
-    let open = |address: &String| Connection::open(address).unwrap().with_timeout(TIMEOUT).unwrap();
+    let open = |address: &String| Connection::open(address).unwrap();
     let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
     loop {
         // Each node is asked for each key, and its leader answers.

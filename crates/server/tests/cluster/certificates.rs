@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aryavarth_testkit::{TIMEOUT, TestCluster};
+use aryavarth_testkit::{TestCluster, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::load::Load;
@@ -71,15 +71,7 @@ fn reload(cluster: &TestCluster) {
     let before: Vec<usize> = (0..3).map(|node| cluster.has_said(node, reloaded)).collect();
     for (node, before) in before.into_iter().enumerate() {
         cluster.signal(node, "-HUP");
-        await_said(cluster, node, reloaded, before + 1);
-    }
-}
-
-fn await_said(cluster: &TestCluster, node: usize, what: &str, times: usize) {
-    let begun = Instant::now();
-    while cluster.has_said(node, what) < times {
-        assert!(begun.elapsed() < TIMEOUT, "{what}: {}", cluster.said(node));
-        std::thread::sleep(Duration::from_millis(20));
+        cluster.await_log(node, reloaded, before + 1);
     }
 }
 
@@ -98,7 +90,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     let mut cluster = cluster.secured_by(directory.path());
     (0..3).for_each(|node| cluster.run(node));
     cluster.start_process(3);
-    await_said(&cluster, 3, "cannot connect to the new node", 1);
+    cluster.await_log(3, "cannot connect to the new node", 1);
     let nodes =
         |cluster: &TestCluster| cluster.status(0).unwrap()["nodes"].as_array().unwrap().len();
     assert_eq!(nodes(&cluster), 3);
@@ -125,22 +117,18 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     let (mut cluster, files) = start(directory.path(), &authority, valid);
     let load = Load::start(&cluster);
     for node in 0..3 {
-        await_said(&cluster, node, "certificate expires soon", 1);
+        cluster.await_log(node, "certificate expires soon", 1);
     }
     std::thread::sleep((valid + Duration::from_secs(2)).saturating_sub(begun.elapsed()));
-    await_said(&cluster, 0, "certificate has expired", 1);
+    cluster.await_log(0, "certificate has expired", 1);
     assert!(cluster.said(0).contains("0.pem"), "{}", cluster.said(0));
     // Connections that are open go on.
     load.await_more(300);
     cluster.kill(2);
     cluster.start_process(2);
     // Each side has an expired certificate, so it depends on who is the first to check.
-    let begun = Instant::now();
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
-    while reasons.iter().all(|reason| cluster.has_said(0, reason) == 0) {
-        assert!(begun.elapsed() < TIMEOUT, "no reason is given: {}", cluster.said(0));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("a reason is logged", || reasons.iter().any(|it| cluster.has_said(0, it) > 0));
     for node in 0..3 {
         files.issue(&cluster, node, &authority, YEAR);
     }
@@ -171,7 +159,7 @@ fn an_authority_gives_way_to_another_while_the_cluster_serves() {
     // What is wrong is not used.
     files.write(0, "pem", "no certificate");
     cluster.signal(0, "-HUP");
-    await_said(&cluster, 0, "the old ones stay in use", 1);
+    cluster.await_log(0, "the old ones stay in use", 1);
     restart(&mut cluster, 2);
     load.await_more(300);
     load.judge(&cluster);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, eventually};
+use aryavarth_testkit::{Connection, TestCluster, eventually, eventually_some};
 use serde_json::json;
 
 use crate::replicated::{ask, connect, expect, roles, shown};
@@ -52,12 +52,7 @@ pub fn change(cluster: &TestCluster, node: usize, line: &str) -> String {
 /// Starts a node, and connects as soon as its port is open.
 pub fn first_connection(cluster: &mut TestCluster, node: usize) -> Connection {
     cluster.start_process(node);
-    let mut connection = None;
-    eventually("the node does not listen", || {
-        connection = Connection::open(cluster.address(node)).ok();
-        connection.is_some()
-    });
-    connection.unwrap().with_timeout(TIMEOUT).unwrap()
+    eventually_some("the node listens", || Connection::open(cluster.address(node)).ok())
 }
 
 #[test]

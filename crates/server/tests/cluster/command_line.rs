@@ -1,12 +1,11 @@
 //! The command line, as a client of a cluster: any node's address will do.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use aryavarth_testkit::{Log, Process, TIMEOUT, TestCluster, free_port};
+use aryavarth_testkit::{Log, Process, TestCluster, eventually_some, free_port, is_port_free};
 
 /// What a command prints, if it succeeds.
 fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
@@ -89,12 +88,9 @@ fn of_several_nodes_the_first_that_is_there_is_asked() {
     assert_eq!(run(&["get", "key"]), (Some(0), "value\n".to_owned()));
     cluster.await_status(1, "copies are not missing", |status| status["state"] == "at-risk");
     // For a moment, the other nodes take the dead one for reachable.
-    let begun = Instant::now();
-    let (mut code, mut said) = run(&["cluster", "status"]);
-    while !said.contains("unreachable for") && begun.elapsed() < TIMEOUT {
-        std::thread::sleep(Duration::from_millis(100));
-        (code, said) = run(&["cluster", "status"]);
-    }
+    let (code, said) = eventually_some("the node is unreachable", || {
+        Some(run(&["cluster", "status"])).filter(|(_, said)| said.contains("unreachable for"))
+    });
     assert_eq!(code, Some(16), "{said}");
     assert!(said.contains("unreachable for") && said.contains("would stop shards"), "{said}");
     cluster.kill(1);
@@ -158,7 +154,7 @@ fn a_cluster_that_runs_is_not_started_again() {
     let program = crate::program();
     let directory = tempfile::tempdir().unwrap();
     // A node also listens for the others, and for operators. Connections of other tests may have these ports.
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let is_free = |port: u16| is_port_free("127.0.0.1", port);
     let mut ports = std::iter::repeat_with(|| free_port("127.0.0.1"));
     let mut port = || ports.find(|port| is_free(port + 10_000) && is_free(port + 20_000)).unwrap();
     let ports = [port(), port()];

@@ -8,7 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Client;
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{
+    Connection, Reply, TIMEOUT, TestCluster, eventually, eventually_some, send_signal,
+};
 use tempfile::NamedTempFile;
 
 use crate::load::Load;
@@ -113,13 +115,11 @@ fn ask_leader(
     known: &mut BTreeMap<String, Connection>,
     words: &[&str],
 ) -> Reply {
-    let begun = Instant::now();
     let mut address = cluster.address(0).to_owned();
-    loop {
-        assert!(begun.elapsed() < TIMEOUT, "no node answers {:?}", &words[..2.min(words.len())]);
+    eventually_some(&words[..2.min(words.len())].join(" "), || {
         let connection = match known.remove(&address) {
             Some(connection) => Ok(connection),
-            None => Connection::open(&address),
+            None => Connection::probe(&address),
         };
         let asked = connection.and_then(|mut connection| {
             let reply = connection.ask(words)?;
@@ -130,13 +130,11 @@ fn ask_leader(
             Ok(Reply::Error(error)) if error.starts_with("MOVED") => {
                 address = error.rsplit(' ').next().unwrap().to_owned();
             }
-            Ok(Reply::Error(error)) if !error.starts_with("MISCONF") => {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            Ok(reply) => return reply,
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+            Ok(Reply::Error(error)) if !error.starts_with("MISCONF") => {}
+            reply => return reply.ok(),
         }
-    }
+        None
+    })
 }
 
 /// Nothing but the stores is on them, so nothing but deletes can make space.
@@ -177,11 +175,9 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
                 assert_eq!(ask(&["DEL", key]), Reply::Integer(1), "{key}");
             }
         }
-        let begun = Instant::now();
-        while is_full(&ask(&["SET", "after", &value])) {
-            assert!(begun.elapsed() < TIMEOUT, "round {round}: writes do not resume");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        eventually(&format!("round {round}: writes resume"), || {
+            !is_full(&ask(&["SET", "after", &value]))
+        });
     }
     // The cluster is not always whole again: a node whose replicas had stopped before the deletes may lack the space for a
     // snapshot.
@@ -214,19 +210,15 @@ impl Slowness {
 
     /// Waits until it has held up so many syncs.
     fn await_held_up(&self, syncs: usize) {
-        let begun = Instant::now();
         let log = || std::fs::read_to_string(self.log.path()).unwrap();
-        while log().matches("(DELAYED)").count() < syncs {
-            assert!(begun.elapsed() < TIMEOUT, "hardly any sync is held up: {}", log());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        eventually("syncs are delayed", || log().matches("(DELAYED)").count() >= syncs);
     }
 }
 
 impl Drop for Slowness {
     fn drop(&mut self) {
         // It lets go of the process when it is asked to end, not when it is killed.
-        let _ = Command::new("kill").args(["-INT", &self.strace.id().to_string()]).status();
+        send_signal(&self.strace.id().to_string(), "-INT");
         let _ = self.strace.wait();
     }
 }

@@ -10,7 +10,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
 
 use crate::replicated::{self, ask, connect, expect, roles, shown};
 
@@ -60,7 +60,7 @@ struct Writer {
 impl Writer {
     /// Returns when the connection ends, or the client stops.
     fn converse(&self, surprises: &mut Vec<String>) -> std::io::Result<()> {
-        let mut connection = Connection::open(&self.address)?.with_timeout(TIMEOUT)?;
+        let mut connection = Connection::open(&self.address)?;
         let requests = self.kind.requests(&self.list);
         while !self.stops.load(SeqCst) {
             connection.send_all(&requests)?;

@@ -56,6 +56,8 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
     for node in 0..3 {
         let write = |client: u32| {
             let mut connection = Connection::open(cluster.address(node)).unwrap();
+            // The node has accepted the connection before it stops.
+            connection.call(&[b"PING"]);
             let key = format!("key:{client}");
             // Only one of the three leads; the others say so at once.
             std::thread::spawn(move || {

@@ -1,9 +1,10 @@
-//! Commands that write large collections. Leaders keep their shards, and other clients wait little.
+//! Commands that write large collections. Leaders keep their shards, and other clients are served.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
+
+use crate::replicated::{ask, expect};
 
 const MEMBERS: usize = 100_000;
 
@@ -18,10 +19,9 @@ fn pin_leaders(cluster: &TestCluster) {
     let status = cluster.status(0).unwrap();
     for shard in status["shards"].as_array().unwrap() {
         let (number, leader) = (shard["shard"].to_string(), shard["leader"].to_string());
-        let begun = Instant::now();
-        while cluster.operate(0, &["transfer", &number, &leader]).0 != Some(0) {
-            assert!(begun.elapsed() < TIMEOUT, "shard {number} is not pinned");
-        }
+        eventually("the leader is pinned", || {
+            cluster.operate(0, &["transfer", &number, &leader]).0 == Some(0)
+        });
     }
     // A transfer that had begun before is finished and taken back by then.
     std::thread::sleep(Duration::from_secs(1));
@@ -33,20 +33,18 @@ fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
     let leads = |connection: &mut Connection| {
         !matches!(connection.ask(&["GET", key]).unwrap(), Reply::Error(_))
     };
-    let leader = connections.find_map(|mut it| leads(&mut it).then_some(it)).unwrap();
-    leader.with_timeout(TIMEOUT).unwrap()
+    connections.find_map(|mut it| leads(&mut it).then_some(it)).unwrap()
 }
 
-/// Writes to a key until `is_done`. Returns the longest time until an answer.
-fn longest_wait(mut client: Connection, key: &str, is_done: &AtomicBool) -> Duration {
-    let mut longest = Duration::ZERO;
-    while !is_done.load(Ordering::Relaxed) {
-        let begun = Instant::now();
-        assert_eq!(client.ask(&["SET", key, "x"]).unwrap(), Reply::Simple("OK".to_owned()));
-        longest = longest.max(begun.elapsed());
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    longest
+/// Runs a command that creates `target`. Writes of another client begin after it, and end before it.
+fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
+    let [mut client, mut other] = [(); 2].map(|()| leader_of(cluster, "other{s}"));
+    client.send_all(&[vec!["SET", "begun{s}", target], line.split(' ').collect()]).unwrap();
+    eventually("the command begins", || ask(&mut other, "GET begun{s}") == target);
+    expect(&mut other, &[("SET other{s} x", "OK"); 3]);
+    expect(&mut other, &[(&format!("EXISTS {target}"), "0")]);
+    client.reply().unwrap();
+    client.reply().unwrap()
 }
 
 #[test]
@@ -64,30 +62,15 @@ fn large_commands_cause_no_elections() {
         assert_eq!(client.ask(&words).unwrap(), Reply::Integer(some.len() as i64));
     }
     let mut ask = |words: &[&str], expected: Reply| {
-        let (begun, is_done) = (Instant::now(), AtomicBool::new(false));
-        let other = leader_of(&cluster, "other{s}");
-        let (took, waited) = std::thread::scope(|scope| {
-            let waited = scope.spawn(|| longest_wait(other, "other{s}", &is_done));
-            let answer = client.ask(words);
-            is_done.store(true, Ordering::Relaxed);
-            assert_eq!(answer.unwrap(), expected, "{}", words[0]);
-            (begun.elapsed(), waited.join().unwrap())
-        });
-        crate::report(&format!("{} took {took:?}, others waited {waited:?}", words[0]));
-        (took, waited)
+        assert_eq!(client.ask(words).unwrap(), expected, "{}", words[0]);
     };
     let number = |count: usize| Reply::Integer(count as i64);
     let scored = members[..10_000].iter().flat_map(|member| ["1", member]);
     let words: Vec<&str> = ["ZADD", "{s}3"].into_iter().chain(scored).collect();
     ask(&words, number(10_000));
-    for (words, expected) in [
-        (&["SUNIONSTORE", "{s}2", "{s}"][..], MEMBERS),
-        (&["ZUNIONSTORE", "{s}4", "2", "{s}", "{s}3"], MEMBERS),
-        (&["COPY", "{s}", "{s}5"], 1),
-    ] {
-        let (took, waited) = ask(words, number(expected));
-        assert!(waited < took / 2, "{}: others waited {waited:?} of {took:?}", words[0]);
-    }
+    assert_eq!(overtake(&cluster, "SUNIONSTORE {s}2 {s}", "{s}2"), number(MEMBERS));
+    assert_eq!(overtake(&cluster, "ZUNIONSTORE {s}4 2 {s} {s}3", "{s}4"), number(MEMBERS));
+    assert_eq!(overtake(&cluster, "COPY {s} {s}5", "{s}5"), number(1));
     // The effects of a transaction are in one entry: here 200,000, as a member has two elements.
     ask(&["MULTI"], Reply::Simple("OK".to_owned()));
     ask(&["ZUNIONSTORE", "{s}6", "1", "{s}"], Reply::Simple("QUEUED".to_owned()));

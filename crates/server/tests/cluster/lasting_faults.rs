@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Network, Weather};
-use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, eventually};
+use aryavarth_testkit::{Connection, TestCluster, eventually};
 
 use crate::replicated::{ask, connect, roles, shown};
 
@@ -13,8 +13,7 @@ const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121
 
 /// The reply to a write of 3 kB.
 fn write(cluster: &TestCluster, node: usize) -> String {
-    let connection =
-        Connection::open(cluster.address(node)).and_then(|it| it.with_timeout(TIMEOUT));
+    let connection = Connection::open(cluster.address(node));
     let reply =
         connection.and_then(|mut it| it.ask(&["SET", "key", &"x".repeat(3_000), "EX", "999"]));
     reply.map_or_else(|error| error.to_string(), |reply| shown(&reply))

@@ -49,6 +49,7 @@ impl Waited {
 
     /// Asked often, the time since the beginning.
     fn so_far(&mut self) -> Duration {
+        aryavarth_testkit::check_processes();
         self.sum += self.last.elapsed().min(Duration::from_millis(200));
         self.last = Instant::now();
         self.sum

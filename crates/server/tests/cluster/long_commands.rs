@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Reply, TestCluster};
+use aryavarth_testkit::{Reply, TestCluster, eventually};
 
 /// Keys in different quarters of the slots, so that splits move some of them.
 const LISTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -55,11 +55,10 @@ impl Work {
     /// Waits until each list was sorted twice more.
     fn await_sorts(&self) {
         let counts = || self.sorted.iter().map(|count| count.load(Ordering::Relaxed));
-        let (before, began): (Vec<usize>, _) = (counts().collect(), Instant::now());
-        while counts().zip(&before).any(|(now, before)| now < before + 2) {
-            assert!(began.elapsed() < Duration::from_secs(60), "a list is no longer sorted");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let before: Vec<usize> = counts().collect();
+        eventually("each list is sorted", || {
+            counts().zip(&before).all(|(now, before)| now >= before + 2)
+        });
     }
 }
 

@@ -1,6 +1,6 @@
 //! `aryavarth migrate`, with a single server in the place of the old Redis.
 
-use aryavarth_testkit::{Connection, Process, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Process, Reply, TestCluster};
 
 const OLD: usize = 0;
 const NEW: usize = 1;
@@ -20,7 +20,7 @@ impl Servers {
     }
 
     fn connect(&self, server: usize) -> Connection {
-        Connection::open(self.sites.address(server)).unwrap().with_timeout(TIMEOUT).unwrap()
+        Connection::open(self.sites.address(server)).unwrap()
     }
 
     fn ask(&self, server: usize, words: &[&str]) -> Reply {
@@ -84,12 +84,7 @@ fn no_restart_after_a_move_follows_the_old_server() {
     std::os::unix::fs::symlink(&file, &link).unwrap();
     let start = || sites.start_single(NEW, &["--config", link.to_str().unwrap()]);
     let ask = |server, words: &[&str]| {
-        Connection::open(sites.address(server))
-            .unwrap()
-            .with_timeout(TIMEOUT)
-            .unwrap()
-            .ask(words)
-            .unwrap()
+        Connection::open(sites.address(server)).unwrap().ask(words).unwrap()
     };
     let new = start();
     assert!(

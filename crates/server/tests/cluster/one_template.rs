@@ -2,9 +2,8 @@
 
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
 
 /// Three nodes with the addresses of all, before any has started.
 fn template() -> TestCluster {
@@ -16,26 +15,14 @@ fn template() -> TestCluster {
 
 /// Runs `cluster init` until it does not ask for a retry: a node may be slow to answer.
 fn init(cluster: &TestCluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
-    let begun = Instant::now();
-    loop {
+    eventually_some("all nodes confirm", || {
         let (code, said) = cluster.operate(node, &[&["init"], options].concat());
-        if !said.contains("must confirm") || begun.elapsed() > TIMEOUT {
-            return (code, said);
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        (!said.contains("must confirm")).then_some((code, said))
+    })
 }
 
 fn assert_refused((code, said): (Option<i32>, String), why: &str) {
     assert!(code != Some(0) && said.contains(why), "{why}: {code:?} {said}");
-}
-
-fn await_log(cluster: &TestCluster, node: usize, what: &str) {
-    let begun = Instant::now();
-    while cluster.has_said(node, what) == 0 {
-        assert!(begun.elapsed() < TIMEOUT, "{what}: {}", cluster.said(node));
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// How many clusters the nodes have founded, by their logs.
@@ -48,7 +35,7 @@ fn founded(cluster: &TestCluster) -> usize {
 fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none() {
     let mut cluster = template();
     (0..2).for_each(|node| cluster.run(node));
-    await_log(&cluster, 0, "aryavarth cluster init");
+    cluster.await_log(0, "aryavarth cluster init", 1);
     let reply = Connection::open(cluster.address(0)).unwrap().ask(&["GET", "k"]).unwrap();
     assert!(matches!(&reply, Reply::Error(it) if it.contains("cluster init")), "{reply:?}");
     assert_refused(cluster.operate(0, &["status"]), "aryavarth cluster init");
@@ -88,21 +75,19 @@ fn inits_at_once_on_all_nodes_found_one_cluster() {
     let mut cluster = template();
     (0..3).for_each(|node| cluster.run(node));
     let (cluster, together) = (&cluster, &Barrier::new(6));
-    let begun = Instant::now();
     // All are refused if a node is slow to answer.
-    while founded(cluster) == 0 {
-        assert!(begun.elapsed() < TIMEOUT, "{}", cluster.said(0));
+    eventually("a cluster is founded", || {
         std::thread::scope(|scope| {
             for node in [0, 1, 2, 0, 1, 2] {
-                let connection = Connection::open(cluster.address(node)).unwrap();
-                let mut connection = connection.with_timeout(TIMEOUT).unwrap();
+                let mut connection = Connection::open(cluster.address(node)).unwrap();
                 scope.spawn(move || {
                     together.wait();
                     connection.ask(&["CLUSTER", "INIT", "SHARDS", "1"]).unwrap();
                 });
             }
         });
-    }
+        founded(cluster) > 0
+    });
     assert_eq!(founded(cluster), 1);
     cluster.await_whole();
 }
@@ -132,7 +117,7 @@ fn a_name_that_does_not_resolve_prevents_founding_but_not_joining() {
     let join = format!("{} {} node-2.invalid:16379", cluster.peer(0), cluster.peer(1));
     cluster.set_join(Some(join));
     cluster.run(1);
-    await_log(&cluster, 1, "node-2.invalid");
+    cluster.await_log(1, "node-2.invalid", 1);
     assert_refused(cluster.operate(1, &["init"]), "must confirm");
     cluster.set_join(None);
     cluster.run(0);

@@ -1,10 +1,9 @@
 //! A cluster that is started and created with the programs and options of Redis.
 
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use aryavarth_testkit::{Connection, Log, Process, free_port};
+use aryavarth_testkit::{Connection, Log, Process, free_port, is_port_free};
 
 /// No other test uses this address.
 const HOST: &str = "127.0.70.1";
@@ -18,7 +17,7 @@ fn redis_cli(words: &[&str]) -> (bool, String) {
 fn redis_cli_creates_a_cluster_of_redis_servers() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let logs = tempfile::tempdir().unwrap();
-    let has_peer_port = |port: &u16| TcpListener::bind((HOST, port + 10_000)).is_ok();
+    let has_peer_port = |port: &u16| is_port_free(HOST, port + 10_000);
     let ports = std::iter::repeat_with(|| free_port(HOST)).filter(has_peer_port);
     let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
     for (directory, port) in directories.iter().zip(ports) {

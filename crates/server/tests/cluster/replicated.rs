@@ -15,7 +15,7 @@ pub fn start() -> TestCluster {
 }
 
 pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
-    Connection::open(cluster.address(node)).unwrap().with_timeout(TIMEOUT).unwrap()
+    Connection::open(cluster.address(node)).unwrap()
 }
 
 /// A reply in one line.

@@ -1,29 +1,26 @@
 //! A scan of a sharded cluster has all keys or fails, whenever the leadership of a shard moves.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
 
 const KEYS: usize = 60;
 
 fn filled() -> TestCluster {
     let cluster = TestCluster::start(3, 2);
-    let (mut client, begun) = (Client::new(cluster.addresses()), Instant::now());
+    let mut client = Client::new(cluster.addresses());
     for key in (0..KEYS).map(|number| format!("key:{number}")) {
-        while !matches!(client.ask(&["SET", &key, "value"]), Outcome::Answered(Reply::Simple(_))) {
-            assert!(begun.elapsed() < TIMEOUT, "{key} is not written");
-        }
+        eventually(&key, || {
+            matches!(client.ask(&["SET", &key, "value"]), Outcome::Answered(Reply::Simple(_)))
+        });
     }
     cluster
 }
 
 fn transfer(cluster: &TestCluster, shard: &str, node: usize) {
-    let (id, begun) = (cluster.id(node).to_string(), Instant::now());
-    while cluster.operate(0, &["transfer", shard, &id]).0 != Some(0) {
-        assert!(begun.elapsed() < TIMEOUT, "shard {shard} does not move");
-    }
+    let id = cluster.id(node).to_string();
+    eventually("the shard moves", || cluster.operate(0, &["transfer", shard, &id]).0 == Some(0));
 }
 
 /// Adds the keys of a page, and returns the next cursor. Waits for the end of a handover.
@@ -32,18 +29,15 @@ fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Op
         Reply::Bulk(bytes) => bytes.clone(),
         other => panic!("{other:?}"),
     };
-    let begun = Instant::now();
-    loop {
-        match node.ask(&["SCAN", cursor]).unwrap() {
-            Reply::Array(parts) => {
-                let Reply::Array(found) = &parts[1] else { panic!("{parts:?}") };
-                keys.extend(found.iter().map(bytes));
-                return String::from_utf8(bytes(&parts[0])).ok();
-            }
-            Reply::Error(error) if error.contains("cursor 0") => return None,
-            other => assert!(begun.elapsed() < TIMEOUT, "{other:?}"),
+    eventually_some("a page", || match node.ask(&["SCAN", cursor]).unwrap() {
+        Reply::Array(parts) => {
+            let Reply::Array(found) = &parts[1] else { panic!("{parts:?}") };
+            keys.extend(found.iter().map(bytes));
+            Some(String::from_utf8(bytes(&parts[0])).ok())
         }
-    }
+        Reply::Error(error) if error.contains("cursor 0") => Some(None),
+        _ => None,
+    })
 }
 
 #[test]

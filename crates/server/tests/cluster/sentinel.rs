@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, eventually, eventually_some, free_port,
-};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some, free_port};
 
 use crate::replicated::{ask, connect, expect};
 
@@ -30,7 +28,7 @@ impl Watched {
     }
 
     fn connect(&self, node: usize) -> Connection {
-        Connection::open(&self.sentinels[node]).unwrap().with_timeout(TIMEOUT).unwrap()
+        Connection::open(&self.sentinels[node]).unwrap()
     }
 
     fn ask(&self, node: usize, words: &[&str]) -> Reply {

@@ -1,10 +1,9 @@
 //! A full disk: what grows is refused with the reason, reads and deletes go on, and writes resume by
 //! themselves once there is space.
 
-use std::time::Duration;
-
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_testkit::eventually;
 use redis::{Connection, Value};
 
 use crate::machine::{Machine, code, run};
@@ -46,8 +45,7 @@ fn reads_and_deletes_go_on_and_writes_resume() {
         assert!(refused.to_string().contains("MISCONF"), "{refused}");
         assert_eq!(run(&mut client, "EXISTS kept").unwrap(), Value::Int(1));
         disk.set_capacity(100 << 20);
-        std::thread::sleep(Duration::from_millis(150));
-        run(&mut client, "SET filler:0 y").unwrap();
+        set_in_the_end(&mut client, "SET filler:0 y");
         assert_eq!(run(&mut client, "GET filler:0").unwrap(), Value::BulkString(b"y".to_vec()));
         machine.stop();
     }
@@ -55,13 +53,9 @@ fn reads_and_deletes_go_on_and_writes_resume() {
 
 /// Sets a key again and again until there is space for it.
 fn set_in_the_end(client: &mut Connection, line: &str) {
-    let mut waits = 0;
-    while let Err(error) = run(client, line) {
-        assert_eq!(code(&error), "MISCONF", "{error}");
-        assert!(waits < 3000, "writes do not resume");
-        waits += 1;
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("writes resume", || {
+        run(client, line).inspect_err(|error| assert_eq!(code(error), "MISCONF", "{error}")).is_ok()
+    });
 }
 
 fn info(client: &mut Connection, name: &str) -> String {
@@ -93,13 +87,7 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
         set_in_the_end(&mut client, &format!("SET filler:0 {}", "z".repeat(1000)));
         // Compaction goes on in the background.
-        for _ in 0..3000 {
-            if info(&mut client, "aryavarth_disk_full") == "0" {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        assert_eq!(info(&mut client, "aryavarth_disk_full"), "0");
+        eventually("the disk has room", || info(&mut client, "aryavarth_disk_full") == "0");
         machine.stop();
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_testkit::{TIMEOUT, eventually};
 use redis::{Connection, Pipeline, RedisResult};
 
 use crate::machine::{Machine, code, run};
@@ -27,12 +28,9 @@ fn data(name: &str, strings: usize) -> Pipeline {
 /// What a client sees, once the server has ended its load.
 fn contents(machine: &Machine) -> String {
     let mut client = machine.client();
-    for _ in 0..3000 {
-        match run(&mut client, "DBSIZE") {
-            Err(error) if code(&error) == "LOADING" => thread::sleep(Duration::from_millis(10)),
-            _ => break,
-        }
-    }
+    eventually("the data is loaded", || {
+        !run(&mut client, "DBSIZE").is_err_and(|error| code(&error) == "LOADING")
+    });
     let reads = "DBSIZE,LLEN large,LINDEX large -1,STRLEN old:0,STRLEN new:0,FCALL f 0,FUNCTION DUMP,\
                  SELECT 3,DBSIZE,GET both,EXISTS old,EXISTS new";
     let replies: Vec<_> = reads.split(',').map(|line| run(&mut client, line)).collect();
@@ -63,15 +61,11 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
 /// Waits until the server has no staged key, and clients can remove keys.
 fn await_clean(machine: &Machine) {
     let (store, mut client) = (&machine.server().data.store, machine.client());
-    for _ in 0..3000 {
+    eventually("the replacement ends", || {
         let is_staged =
             store.keyspaces().iter().any(|it| it.name.starts_with("staged") && it.len > 0);
-        if !is_staged && run(&mut client, "DEL missing").is_ok() {
-            return;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    panic!("the replacement does not end");
+        !is_staged && run(&mut client, "DEL missing").is_ok()
+    });
 }
 
 #[test]
@@ -88,9 +82,7 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
             let (mut client, new) = (machine.client(), Arc::clone(&new));
             disk.crash_at(disk.calls() + call);
             let client = thread::spawn(move || replace(&mut client, &new).is_ok());
-            while !client.is_finished() && !disk.is_crashed() {
-                thread::sleep(Duration::from_millis(1));
-            }
+            eventually("an end or a crash", || client.is_finished() || disk.is_crashed());
             let has_crashed = disk.is_crashed();
             machine.stop();
             let is_acknowledged = client.join().unwrap();
@@ -130,7 +122,7 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
             let machine =
                 Machine::start_with(&disk, |it| it.changes_keep.0 = Duration::from_secs(keep));
             let mut client = machine.client();
-            client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
             old.exec(&mut client).unwrap();
             let error = replace(&mut client, new).err().map(|error| error.to_string());
             assert!(

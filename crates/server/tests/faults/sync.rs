@@ -3,6 +3,7 @@
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CallKind, FailedSync, Fault, SimDisk};
+use aryavarth_testkit::eventually_some;
 use aryavarth_write_path::QueueId;
 use redis::Value;
 
@@ -76,13 +77,8 @@ fn with_an_interval_a_failed_sync_fences_too() {
     run(&mut client, "SET a 0").unwrap();
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
     // The sync of the write before may be the one that fails.
-    let refused = run(&mut client, "SET a 1").err().or_else(|| {
-        (0..1000).find_map(|_| {
-            std::thread::sleep(interval);
-            run(&mut client, "SET a 2").err()
-        })
-    });
-    assert_eq!(code(&refused.expect("the sync fails in its own time")), "READONLY");
+    let refused = eventually_some("a sync fails", || run(&mut client, "SET a 1").err());
+    assert_eq!(code(&refused), "READONLY");
     assert!(matches!(run(&mut client, "GET a").unwrap(), Value::BulkString(_)));
 }
 

@@ -1,20 +1,24 @@
 //! The server that a script talks to, in this process.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth_cluster::Start;
 use aryavarth_connections::clients::ClientId;
-use aryavarth_server::{Server, start_node};
-use aryavarth_settings::Sources;
+use aryavarth_server::{Server, start_node, start_node_on};
+use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_testkit::{TestServer, eventually, free_port};
 use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
 
 use crate::embedded::Embedded;
+use crate::test_disk::TestDisk;
 
 /// A directory and, once something is asked of it, a server on it.
 pub struct Host {
     embedded: Embedded,
     start: Start,
+    disk: Arc<TestDisk>,
 }
 
 impl Host {
@@ -22,7 +26,11 @@ impl Host {
     pub fn new() -> Host {
         let setup = TestServer::new().set("durability", "os");
         let directory = setup.path().display().to_string();
-        Host { embedded: Embedded::new(setup.set("dir", directory)), start: Start::Resume }
+        Host {
+            embedded: Embedded::new(setup.set("dir", directory)),
+            start: Start::Resume,
+            disk: TestDisk::new(),
+        }
     }
 
     /// Changes a setting of the server to be started.
@@ -47,7 +55,11 @@ impl Host {
     /// Where the server listens. It is started if it is not running.
     pub fn socket(&mut self) -> PathBuf {
         if self.embedded.running().is_none() {
-            let start = |config, sources: &Sources| start_node(config, sources, self.start.clone());
+            let start = |config: Config, sources: &Sources| match config.cluster {
+                Switch::No => start_node_on(self.disk.clone(), config, sources, Start::Resume),
+                // A node takes its time from the cluster.
+                Switch::Yes => start_node(config, sources, self.start.clone()),
+            };
             self.embedded
                 .launch(Sources::default(), start)
                 .unwrap_or_else(|error| panic!("{error}"));
@@ -56,6 +68,12 @@ impl Host {
             }
         }
         self.embedded.socket().to_owned()
+    }
+
+    /// Lets time pass, for keys and for background work.
+    pub fn sleep(&self, span: Duration) {
+        self.disk.advance(span);
+        std::thread::sleep(span);
     }
 
     /// The clients whose commands wait for keys.

@@ -19,7 +19,8 @@
 //! !config NAME VALUE             before the first command; {dir} is the server's directory
 //! !cluster 4                     it founds a cluster of so many shards; 0: it waits to join one
 //! !restart                       ends the server and starts it again on its directory
-//! !sleep 5ms
+//! !sleep 5ms                     the only way in which time passes for the keys of a single server
+//! ~> COMMAND                     repeats the command until it gets this reply, for background work
 //! !raw BYTES                     sends bytes, with escapes as in "…", and shows all that comes back
 //! !send BYTES                    sends bytes and shows nothing
 //! !block BYTES                   sends a command, and goes on when it waits for a key
@@ -39,6 +40,8 @@ mod compatibility;
 mod embedded;
 mod host;
 mod script;
+#[path = "../support/test_disk.rs"]
+mod test_disk;
 
 use std::path::Path;
 

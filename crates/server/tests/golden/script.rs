@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use aryavarth_testkit::golden::{merged, show, steps, unescaped, words};
-use aryavarth_testkit::{Connection, Reply, request};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, poll, request};
 
 use crate::host::Host;
 
@@ -23,16 +23,36 @@ struct Session {
 pub fn run(script: &str) -> String {
     let mut session =
         Session { host: Host::new(), clients: HashMap::new(), current: FIRST.to_owned() };
-    let out = steps(script, &['>', '@', '!'], |line, expected| {
-        let actual = session.perform(line);
-        merged(expected, &actual.lines().collect::<Vec<_>>())
-    });
+    let out = steps(script, &['>', '@', '!', '~'], |line, expected| session.follow(line, expected));
     session.clients.clear();
     session.host.stop();
     out
 }
 
 impl Session {
+    /// What a line prints. Waits for the expected output where a slow server may be late with it.
+    fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
+        let merge = |actual: String| merged(expected, &actual.lines().collect::<Vec<_>>());
+        if let Some(bytes) = line.strip_prefix("!raw ") {
+            self.send(&unescaped(bytes));
+            return merge(self.receive_raw(expected.len()));
+        }
+        let Some(line) = line.strip_prefix('~') else { return merge(self.perform(line)) };
+        let found = poll(TIMEOUT, || Some(merge(self.perform(line))).filter(|it| it == expected));
+        found.unwrap_or_else(|| merge(self.perform(line)))
+    }
+
+    /// At least this number of lines, and then all bytes up to a pause.
+    fn receive_raw(&mut self, lines: usize) -> String {
+        let mut received = Vec::new();
+        let end = poll(TIMEOUT, || {
+            let (bytes, end) = self.client().bytes_until(QUIET);
+            received.extend(bytes);
+            (end == Reply::Closed || show::raw(&received).lines().count() >= lines).then_some(end)
+        });
+        show::raw(&received) + if end == Some(Reply::Closed) { "(closed)\n" } else { "" }
+    }
+
     /// What a line that is no reply prints.
     fn perform(&mut self, line: &str) -> String {
         if let Some(name) = line.strip_prefix('@') {
@@ -58,13 +78,7 @@ impl Session {
                 self.clients.clear();
                 self.host.stop();
             }
-            "!sleep" => std::thread::sleep(span(rest)),
-            "!raw" => {
-                self.send(&unescaped(rest));
-                let (bytes, end) = self.client().bytes_until(QUIET);
-                let end = if end == Reply::Closed { "(closed)\n" } else { "" };
-                return show::raw(&bytes) + end;
-            }
+            "!sleep" => self.host.sleep(span(rest)),
             "!send" => self.send(&unescaped(rest)),
             "!block" => {
                 let blocked = self.host.blocked();

@@ -1,15 +1,30 @@
 //! Commands that read many elements do not delay other clients, and see one moment.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply};
+use aryavarth_server::start_on;
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::Test;
+use crate::embedded::Embedded;
+use crate::test_disk::TestDisk;
 
-/// Time after which the server has begun to run a command.
-const HEAD_START: Duration = Duration::from_millis(5);
+/// A command that has read this many records is among the items of its list.
+const AMONG_ITEMS: usize = 20;
+/// Between the requests of a client that writes all the time.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// A server with one worker, which all clients share.
+fn start_on_test_disk() -> (Test, Arc<TestDisk>) {
+    let disk = TestDisk::new();
+    let setup = TestServer::new().set("durability", "os").set("io-threads", 1);
+    let server =
+        Embedded::start_by(setup, |config, sources| start_on(disk.clone(), config, sources));
+    (Test::of(server), disk)
+}
 
 struct Client(Connection);
 
@@ -43,19 +58,14 @@ impl Client {
 
 #[test]
 fn a_long_read_does_not_delay_writes() {
-    let mut test = Test::new("os");
+    let (mut test, disk) = start_on_test_disk();
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
-    writer.push(300_000);
+    writer.push(50_000);
     for line in ["LPOS list x", "LREM list 0 x", "SORT list LIMIT 0 1", "DUMP list"] {
-        let began = Instant::now();
-        reader.send(line);
-        std::thread::sleep(HEAD_START);
-        let asked = Instant::now();
+        let held = disk.hold_job(AMONG_ITEMS, || reader.send(line));
         assert_eq!(writer.call("SET key value"), Reply::Simple("OK".to_owned()));
-        let waited = asked.elapsed();
+        drop(held);
         assert!(!matches!(reader.reply(), Reply::Error(_)), "{line}");
-        let took = began.elapsed();
-        assert!(waited < took / 2, "{line} took {took:?}, and a write waited {waited:?}");
     }
     test.stop();
 }
@@ -112,7 +122,9 @@ fn a_command_waits_if_another_one_has_popped_many_items_before() {
     let line = format!("BLMPOP 0 1 list LEFT COUNT {LENGTH}");
     one.send(&line);
     other.send(&line);
-    std::thread::sleep(Duration::from_millis(500));
+    eventually("one command has popped all items, and the other one waits", || {
+        writer.call("LLEN list") == Reply::Integer(0) && writer.0.info("blocked_clients") == "1"
+    });
     writer.call("RPUSH list last");
     let mut popped = [one.reply(), other.reply()].map(|reply| match reply {
         Reply::Array(parts) => match parts.last() {
@@ -133,45 +145,23 @@ fn with_many(words: &str, argument: &str, count: usize) -> String {
     words.to_owned() + &arguments.collect::<String>()
 }
 
-/// How long a command takes, and the longest time that another client waits for a value meanwhile.
-fn measure(one: &mut Client, other: &mut Client, line: &str) -> (Duration, Duration) {
-    let began = Instant::now();
-    std::thread::scope(|scope| {
-        let reply = scope.spawn(|| one.call(line));
-        let mut longest = Duration::ZERO;
-        while !reply.is_finished() {
-            let asked = Instant::now();
-            assert_eq!(other.call("GET other"), Reply::Null);
-            longest = longest.max(asked.elapsed());
-        }
-        assert!(!matches!(reply.join().unwrap(), Reply::Error(_) | Reply::Integer(0)));
-        (began.elapsed(), longest)
-    })
-}
-
 #[test]
 fn a_command_with_many_arguments_does_not_delay_reads() {
     const COUNT: usize = 30_000;
-    let mut test = Test::new("os");
+    let (mut test, disk) = start_on_test_disk();
     let [mut one, mut other] = [(); 2].map(|()| Client::new(&test));
-    for commands in [
-        &[("MSET", "key:# value"), ("EXISTS", "key:#"), ("DEL", "key:#")][..],
-        &[("HSET hash", "field:# value"), ("HDEL hash", "field:#")],
+    for (words, argument) in [
+        ("MSET", "key:# value"),
+        ("EXISTS", "key:#"),
+        ("DEL", "key:#"),
+        ("HSET hash", "field:# value"),
+        ("HDEL hash", "field:#"),
     ] {
-        // On a busy machine, another program may delay the client.
-        let mut slow = Vec::new();
-        let is_quick = (0..3).any(|_| {
-            slow.clear();
-            for (words, argument) in commands {
-                let line = with_many(words, argument, COUNT);
-                let (took, waited) = measure(&mut one, &mut other, &line);
-                if waited >= took / 2 {
-                    slow.push(format!("{words} took {took:?}, and a read waited {waited:?}"));
-                }
-            }
-            slow.is_empty()
-        });
-        assert!(is_quick, "{slow:?}");
+        eprintln!("{words}");
+        let held = disk.hold_job(1, || one.send(&with_many(words, argument, COUNT)));
+        assert_eq!(other.call("GET other"), Reply::Null);
+        drop(held);
+        assert!(!matches!(one.reply(), Reply::Error(_) | Reply::Integer(0)), "{words}");
     }
     test.stop();
 }
@@ -252,11 +242,20 @@ fn a_transaction_with_many_commands_is_one_step() {
 /// `SORT … STORE` replaces the list, so it would lose each item that is pushed while it runs.
 #[test]
 fn a_long_write_delays_only_the_writers_of_its_keys() {
-    const LENGTH: usize = 200_000;
+    const LENGTH: usize = 50_000;
+    const SORT: &str = "SORT list STORE list";
     const PUSH: &str = "EVAL return(redis.call('RPUSH','list',1)) 0";
-    let mut test = Test::new("os");
+    let (mut test, disk) = start_on_test_disk();
     let mut sorter = Client::new(&test);
     sorter.push(LENGTH);
+    let held = disk.hold_job(AMONG_ITEMS, || sorter.send(SORT));
+    let mut pusher = Client::new(&test);
+    pusher.send("RPUSH list 0");
+    test.client.call(&[b"SET", b"other", b"value"]);
+    drop(held);
+    assert_eq!(sorter.reply(), Reply::Integer(LENGTH as i64));
+    assert_eq!(pusher.reply(), Reply::Integer(LENGTH as i64 + 1));
+
     let pushes: [fn(&mut Client, &mut Client); 5] = [
         |client, _| _ = client.call("RPUSH list 1"),
         |client, _| _ = client.call(PUSH),
@@ -264,7 +263,7 @@ fn a_long_write_delays_only_the_writers_of_its_keys() {
         |client, _| _ = transaction(client, &[PUSH]),
         |client, waiting| {
             waiting.send("BLMOVE source list LEFT RIGHT 0");
-            std::thread::sleep(HEAD_START * 4);
+            std::thread::sleep(PAUSE * 4);
             client.call("RPUSH source 1");
             waiting.reply();
         },
@@ -273,29 +272,23 @@ fn a_long_write_delays_only_the_writers_of_its_keys() {
     let repeat = |run: fn(&mut Client, &mut Client)| {
         let ([mut one, mut other], is_over) = ([(); 2].map(|()| Client::new(&test)), &is_over);
         move || {
-            let (mut count, mut longest) = (0, Duration::ZERO);
+            let mut count = 0;
             while !is_over.load(Ordering::Relaxed) {
-                let asked = Instant::now();
                 run(&mut one, &mut other);
-                (count, longest) = (count + 1, longest.max(asked.elapsed()));
-                std::thread::sleep(HEAD_START);
+                count += 1;
+                std::thread::sleep(PAUSE);
             }
-            (count, longest)
+            count
         }
     };
-    let (pushed, took, waited) = std::thread::scope(|scope| {
+    let pushed: usize = std::thread::scope(|scope| {
         let pushing = pushes.map(|push| scope.spawn(repeat(push)));
-        let setting = scope.spawn(repeat(|client, _| _ = client.call("SET other value")));
-        std::thread::sleep(HEAD_START * 10);
-        let began = Instant::now();
-        let replies = [(); 2].map(|()| sorter.call("SORT list STORE list"));
+        let replies = [(); 2].map(|()| sorter.call(SORT));
         is_over.store(true, Ordering::Relaxed);
         assert!(replies.iter().all(|reply| matches!(reply, Reply::Integer(_))), "{replies:?}");
-        let pushed: usize = pushing.map(|thread| thread.join().unwrap().0).iter().sum();
-        (pushed, began.elapsed() / 2, setting.join().unwrap().1)
+        pushing.map(|thread| thread.join().unwrap()).iter().sum()
     });
-    assert_eq!(sorter.call("LLEN list"), Reply::Integer((LENGTH + pushed) as i64));
-    assert!(waited < took / 2, "SORT took {took:?}, and a write of another key {waited:?}");
+    assert_eq!(sorter.call("LLEN list"), Reply::Integer((LENGTH + 1 + pushed) as i64));
     test.stop();
 }
 

@@ -25,11 +25,13 @@ mod sorted_sets;
 mod step;
 mod streams;
 mod strings;
+#[path = "../support/test_disk.rs"]
+mod test_disk;
 
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_testkit::{Connection, Reply, TestServer, request};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
 
@@ -83,15 +85,12 @@ impl Test {
     /// Waits until the store has only this number of elements, because the server has removed the
     /// others. Leaves the server stopped.
     fn await_elements(&mut self, expected: u64) {
-        for _ in 0..20 {
-            std::thread::sleep(SWEPT);
-            self.stop();
-            if self.count_elements() == expected {
-                return;
-            }
-            self.start();
-        }
-        panic!("removed elements remain in the store");
+        eventually("removed elements leave the store", || {
+            let keyspaces = self.server.server().data.store.keyspaces();
+            keyspaces.iter().any(|it| it.name == ELEMENTS.name && it.len == expected)
+        });
+        self.stop();
+        assert_eq!(self.count_elements(), expected);
     }
 
     /// Runs commands as one pipeline, and checks the replies.

@@ -196,10 +196,12 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     let clients = || service.server().clients.all().len();
     eventually("logins wait", || clients() >= 30);
     drop(browsers);
-    // Ten delayed logins are checked in a second.
-    let left = Instant::now();
     eventually("their clients are closed", || clients() == 0);
-    assert!(left.elapsed() < Duration::from_millis(2500), "{:?}", left.elapsed());
+    let mut operator =
+        aryavarth_testkit::Connection::open(&format!("127.0.0.1:{}", service.port)).unwrap();
+    operator.call(&[b"AUTH", PASSWORD.1.as_bytes()]);
+    let checked: usize = operator.info("acl_access_denied_auth").parse().unwrap();
+    assert!((1..60).contains(&checked), "{checked} logins were checked");
 }
 
 #[test]

@@ -2,12 +2,12 @@
 
 use std::io::Read;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use aryavarth_client::Connection;
 use aryavarth_resp::Value;
+use aryavarth_testkit::eventually;
 
-use super::service::{Service, TIMEOUT};
+use super::service::Service;
 
 const ENDLESS: &str = "EVAL 'redis.call(\"INCR\", \"half\") while true do end' 0";
 /// More instructions than a worker runs.
@@ -43,11 +43,9 @@ impl Client {
     }
 
     fn await_script(&mut self) {
-        let began = Instant::now();
-        while *self.ask("FUNCTION STATS").field("running_script") == Value::Null {
-            assert!(began.elapsed() < TIMEOUT, "no script runs");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually("a script runs", || {
+            *self.ask("FUNCTION STATS").field("running_script") != Value::Null
+        });
     }
 }
 
@@ -152,9 +150,5 @@ fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
     operator.ask("CLIENT KILL USER ann");
     assert_eq!(user.0.read(&mut [0]).unwrap(), 0);
     operator.ask("SCRIPT KILL");
-    let began = Instant::now();
-    while !operator.ask("PUBSUB CHANNELS").elements().is_empty() {
-        assert!(began.elapsed() < TIMEOUT, "the subscriptions stay");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    eventually("the subscriptions end", || operator.ask("PUBSUB CHANNELS").elements().is_empty());
 }

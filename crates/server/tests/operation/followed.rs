@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use aryavarth_testkit::{eventually, free_port};
+use aryavarth_testkit::{eventually, eventually_some, free_port};
 use redis::{Connection, FromRedisValue};
 
 use super::service::{Service, TIMEOUT, is_closed};
@@ -15,7 +15,7 @@ use super::service::{Service, TIMEOUT, is_closed};
 fn client(service: &Service) -> Connection {
     let url = format!("redis://127.0.0.1:{}/", service.port);
     let client = redis::Client::open(url).unwrap().get_connection().unwrap();
-    client.set_read_timeout(Some(3 * TIMEOUT)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
 }
 
@@ -325,11 +325,8 @@ fn a_replica_that_may_lack_a_module_is_refused() {
 
 /// The answer to a `PSYNC` that is sent as soon as the port is open.
 fn first_answer(port: u16) -> String {
-    let connected = (0..TIMEOUT.as_millis()).find_map(|_| {
-        std::thread::sleep(Duration::from_millis(1));
-        TcpStream::connect(("127.0.0.1", port)).ok()
-    });
-    let stream = connected.unwrap();
+    let stream =
+        eventually_some("the server listens", || TcpStream::connect(("127.0.0.1", port)).ok());
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut replica = Replica { input: BufReader::new(stream), id: String::new(), offset: 0 };
     replica.send("PSYNC ? -1");

@@ -12,7 +12,7 @@ use super::service::{Service, TIMEOUT};
 fn client(service: &Service) -> Connection {
     let url = format!("redis://127.0.0.1:{}/", service.port);
     let client = redis::Client::open(url).unwrap().get_connection().unwrap();
-    client.set_read_timeout(Some(3 * TIMEOUT)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
 }
 

@@ -5,16 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth_server::{Error, Server, start};
 use aryavarth_settings::{RedisArguments, SetError, Sources};
+pub use aryavarth_testkit::TIMEOUT;
 use aryavarth_testkit::{TestServer, free_port};
 
 use crate::embedded::Embedded;
-
-/// How long a test waits for what should come at once.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running server; it ends with its test.
 pub struct Service {

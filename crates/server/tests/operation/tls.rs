@@ -284,9 +284,10 @@ fn a_handshake_may_come_byte_by_byte() {
 
 #[test]
 fn who_never_says_who_it_is_has_to_go() {
-    let secure = Secure::start(&[NO_CERTIFICATES[0], ("auth-timeout", "300ms")]);
+    let secure = Secure::start(&NO_CERTIFICATES);
     let mut known = secure.open(secure.plain());
     assert!(is_served(&mut known));
+    ask(&mut secure.service.connect(), "CONFIG SET auth-timeout 300ms\r\n", "+OK\r\n");
     // Nothing, or the start of a handshake.
     let mut silent = connect(secure.service.tls_port);
     let mut slow = connect(secure.service.tls_port);

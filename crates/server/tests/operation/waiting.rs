@@ -4,12 +4,9 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{assert_undisturbed, eventually};
+use aryavarth_testkit::{TIMEOUT, assert_undisturbed, eventually};
 
-use super::service::{Service, TIMEOUT, ask};
-
-/// A wait that is too long even for an unoptimised build on a busy machine.
-const STALL: Duration = Duration::from_secs(10);
+use super::service::{Service, ask};
 
 /// Number of commands that wait.
 fn waiting(service: &Service) -> usize {
@@ -44,12 +41,12 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
         ask(&mut client, "PING\r\n", "+PONG\r\n");
         longest = longest.max(asked.elapsed());
     }
-    assert_undisturbed(longest, STALL);
+    assert_undisturbed(longest);
     let begun = Instant::now();
     for _ in 0..20 {
         ask(&mut client, "XACK s g 1-1\r\n", ":0\r\n");
     }
-    assert_undisturbed(begun.elapsed(), STALL);
+    assert_undisturbed(begun.elapsed());
     // Each gets one entry, in the order in which they began to wait.
     ask(&mut client, "XADD s 1-1 a b\r\n", "$3\r\n1-1\r\n");
     eventually("one is served", || waiting(&service) == CONSUMERS - 1);
@@ -97,11 +94,7 @@ fn a_long_line_is_served_in_order_and_before_others_take_anything() {
     let mut workers = Vec::new();
     for number in 0..WORKERS {
         workers.extend(wait_together(&service, 1, |_| "BLPOP jobs 0\r\n".to_owned()));
-        let since = Instant::now();
-        while waiting(&service) <= number {
-            assert!(since.elapsed() < TIMEOUT, "client {number} does not wait");
-            std::thread::yield_now();
-        }
+        eventually("the client waits", || waiting(&service) > number);
     }
     let jobs: String = (0..=WORKERS).map(|number| format!(" {:04}", number)).collect();
     ask(&mut client, &format!("RPUSH jobs{jobs}\r\n"), &format!(":{}\r\n", WORKERS + 1));

@@ -49,7 +49,7 @@ impl Client {
 
     fn connect(&mut self, address: &str) -> io::Result<&mut Connection> {
         if self.connection.as_ref().is_none_or(|(known, _)| known != address) {
-            self.connection = Some((address.to_owned(), Connection::open(address)?));
+            self.connection = Some((address.to_owned(), Connection::probe(address)?));
         }
         Ok(&mut self.connection.as_mut().unwrap().1)
     }

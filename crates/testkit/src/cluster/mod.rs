@@ -68,7 +68,7 @@ impl TestCluster {
         // An address for each cluster: the ports of one cannot be taken by another's connections.
         static NEXT: AtomicU16 = AtomicU16::new(0);
         let number = NEXT.fetch_add(1, Ordering::SeqCst);
-        let host = format!("127.0.{}.{}", 77 + std::process::id() % 100, 10 + number);
+        let host = format!("127.0.{}.{}", 77 + std::process::id() % 100, 10 + number % 240);
         let mut cluster = TestCluster {
             sites: Vec::new(),
             shards: shards.into(),

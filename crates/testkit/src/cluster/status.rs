@@ -3,12 +3,12 @@
 use super::TestCluster;
 use crate::connection::Connection;
 use crate::reply::Reply;
-use crate::wait::{TIMEOUT, poll};
+use crate::wait::{TIMEOUT, eventually_some, poll};
 
 impl TestCluster {
     /// The status, as a node reports it.
     pub fn status(&self, node: usize) -> Option<serde_json::Value> {
-        let reply = Connection::open(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()?;
+        let reply = Connection::probe(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()?;
         match reply {
             Reply::Bulk(bytes) => serde_json::from_slice(&bytes).ok(),
             _ => None,
@@ -17,7 +17,7 @@ impl TestCluster {
 
     /// A node's id.
     pub fn id(&self, node: usize) -> u64 {
-        let status = self.status(node).unwrap();
+        let status = eventually_some("a status", || self.status(node));
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
@@ -60,7 +60,7 @@ impl TestCluster {
 
     /// The node that leads the most shards.
     pub fn chief(&self) -> usize {
-        let status = self.live().find_map(|node| self.status(node)).unwrap();
+        let status = eventually_some("a status", || self.live().find_map(|node| self.status(node)));
         let nodes = status["nodes"].as_array().unwrap();
         let chief = nodes.iter().max_by_key(|node| node["leads"].as_u64()).unwrap();
         let client = chief["client"].as_str().unwrap();
