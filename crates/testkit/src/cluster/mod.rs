@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -31,6 +32,13 @@ struct Site {
     /// Arguments that only this node has.
     settings: Vec<String>,
     process: Option<Process>,
+}
+
+/// On a busy machine, an unoptimised node may be silent for seconds, which would cause elections that
+/// no test expects. Ignored tests measure the default timeouts, and need a quiet machine.
+fn cluster_timeout() -> Duration {
+    let runs_ignored = std::env::args().any(|it| it == "--ignored" || it == "--include-ignored");
+    Duration::from_secs(if runs_ignored { 1 } else { 4 })
 }
 
 fn command_of(program: &Path, addresses: &str, words: &[&str]) -> Command {
@@ -174,6 +182,7 @@ impl TestCluster {
             .args(["serve", "--cluster"])
             // A variable, so that an option of one node can override it.
             .env("ARYAVARTH_ADMIN_ADDRESS", "")
+            .env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", cluster_timeout().as_secs()))
             .args(["--node-lost-after", self.lost_after])
             .args(["--raft-log-keep", "2000", "--segment-size", "4194304"])
             .args(self.settings)

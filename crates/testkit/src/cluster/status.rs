@@ -1,6 +1,6 @@
 //! Reads the status of a cluster from its nodes, and waits until it meets a condition.
 
-use super::TestCluster;
+use super::{TestCluster, cluster_timeout};
 use crate::connection::Connection;
 use crate::reply::Reply;
 use crate::wait::{TIMEOUT, eventually_some, poll};
@@ -8,7 +8,13 @@ use crate::wait::{TIMEOUT, eventually_some, poll};
 impl TestCluster {
     /// The status, as a node reports it.
     pub fn status(&self, node: usize) -> Option<serde_json::Value> {
-        let reply = Connection::probe(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()?;
+        // The node may first wait for nodes that are down.
+        let connection = Connection::open(self.address(node)).ok()?;
+        let reply = connection
+            .with_timeout(4 * cluster_timeout())
+            .ok()?
+            .ask(&["CLUSTER", "STATUS"])
+            .ok()?;
         match reply {
             Reply::Bulk(bytes) => serde_json::from_slice(&bytes).ok(),
             _ => None,
