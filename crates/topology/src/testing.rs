@@ -81,6 +81,7 @@ pub fn any_change() -> impl Strategy<Value = Change> {
     prop_oneof![
         new.prop_map(Change::AddNode),
         (node(), state).prop_map(|(node, state)| Change::SetNodeState { node, state }),
+        node().prop_map(|node| Change::ForceDrain { node }),
         node().prop_map(|node| Change::RemoveNode { node }),
         (node(), address(), address()).prop_map(|(node, client, peer)| Change::SetAddresses {
             node,

@@ -149,6 +149,8 @@ impl Evidence<'_> {
             (true, false) => Condition::AtRisk,
             (true, true) => Condition::Ok,
         };
+        // A drain that waits endangers no shard.
+        problems.extend(self.waiting_drains());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         Summary { state, moves, problems, outages }
     }
@@ -289,7 +291,7 @@ impl Evidence<'_> {
             ),
             _ => (
                 format!("removed, and no other node can hold its {copies}"),
-                WANT_OF_NODES.to_owned(),
+                self.more_nodes_advice(),
             ),
         }
     }
@@ -298,7 +300,30 @@ impl Evidence<'_> {
     fn is_meta_large_enough(&self) -> bool {
         let active = self.topology.nodes_in(NodeState::Active);
         let group = self.topology.replicas(META_GROUP);
-        group.is_some_and(|group| group.voters.intersection(&active).count() >= 3)
+        let required = usize::from(self.topology.required_copies(META_GROUP).get());
+        group.is_some_and(|group| group.voters.intersection(&active).count() >= required)
+    }
+
+    /// Draining nodes that keep copies, because too few nodes are active.
+    fn waiting_drains(&self) -> Vec<Problem> {
+        let draining = self.topology.nodes_in(NodeState::Draining);
+        // The placement takes long to compute.
+        if draining.is_empty() || self.topology.nodes_in(NodeState::Active).len() >= MAX_VOTERS {
+            return Vec::new();
+        }
+        let kept: BTreeSet<NodeId> = wanted(self.topology).into_values().flatten().collect();
+        let problem = |node: &NodeId| Problem {
+            what: format!("{}: drain waits, no other node can hold its copies", self.name(*node)),
+            action: Some(undrain_advice(*node)),
+        };
+        draining.intersection(&kept).map(problem).collect()
+    }
+
+    /// How to get another active node.
+    fn more_nodes_advice(&self) -> String {
+        let mut draining = self.topology.nodes_in(NodeState::Draining).into_iter();
+        let running = draining.find(|node| self.is_reachable(*node));
+        running.map_or_else(|| ADD_NODE_ADVICE.to_owned(), undrain_advice)
     }
 
     /// Nodes that do not receive new copies.
@@ -389,15 +414,27 @@ impl Evidence<'_> {
         let least = few.min_by_key(|copies| held(copies))?;
         let (held, wanted) = (held(least), least.wanted);
         let active = self.topology.nodes_in(NodeState::Active).len();
-        let action = (active < wanted).then(|| WANT_OF_NODES.to_owned());
+        let action = (active < wanted).then(|| {
+            let advice = self.more_nodes_advice();
+            // A lower factor must not cost any shard a copy.
+            match copies.values().all(|copies| copies.live.len() + copies.missing.len() == held) {
+                true => format!(
+                    "{advice}, or accept that (`aryavarth cluster replication-factor {held}`)"
+                ),
+                false => advice,
+            }
+        });
         let nodes = if active == 1 { "node" } else { "nodes" };
         let what = format!("shards with {held} of {wanted} copies, on {active} active {nodes}");
         Some(Problem { what, action })
     }
 }
 
-const WANT_OF_NODES: &str = "add a node (`serve --join`), or reduce the number of copies (`aryavarth \
-                             cluster replication-factor`)";
+const ADD_NODE_ADVICE: &str = "add a node (`serve --join`)";
+
+fn undrain_advice(node: NodeId) -> String {
+    format!("{ADD_NODE_ADVICE}, or keep node {node} (`aryavarth cluster undrain {node}`)")
+}
 
 pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
     outages.iter().any(|outage| outage.reason == OutageReason::NoMajority)

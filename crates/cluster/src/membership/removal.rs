@@ -35,14 +35,14 @@ pub(crate) async fn drain(meta: &MetaGroup, node: u64, copies: Copies) -> Result
     let decide = |topology: &Topology| {
         let known = topology.node(node);
         let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;
-        let state = match known.state {
-            NodeState::Gone => NodeState::Gone,
-            _ => NodeState::Draining,
-        };
-        if copies == Copies::Keep {
-            check_drain(topology, node)?;
+        match (known.state, copies) {
+            (state @ NodeState::Gone, _) => Ok(Change::SetNodeState { node, state }),
+            (_, Copies::GiveUp) => Ok(Change::ForceDrain { node }),
+            (_, Copies::Keep) => {
+                check_drain(topology, node)?;
+                Ok(Change::SetNodeState { node, state: NodeState::Draining })
+            }
         }
-        Ok(Change::SetNodeState { node, state })
     };
     meta.change(decide).await.map(drop)
 }

@@ -198,7 +198,18 @@ fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
     assert_eq!(summary.state, Condition::AtRisk);
     assert!(said(&summary).contains("removed, and no other node can hold its 3 copies"));
     let action = summary.problems[0].action.as_deref().unwrap();
-    assert!(action.contains("add a node") && action.contains("replication-factor"), "{action}");
+    assert_eq!(action, "add a node (`serve --join`)", "a lower factor would drop a sound copy");
+}
+
+#[test]
+fn a_drain_that_waits_for_a_node_is_reported() {
+    let mut seen = three();
+    let drain = Change::SetNodeState { node: NodeId(3), state: NodeState::Draining };
+    seen.topology.apply(&drain).unwrap();
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::Ok);
+    assert!(said(&summary).contains("drain waits"), "{summary:?}");
+    assert!(summary.problems[0].action.as_deref().unwrap().contains("cluster undrain 3"));
 }
 
 #[test]

@@ -20,6 +20,7 @@
 //! !growing 8                     or one, split as nodes join, so many at most,
 //! !factor 3                      on how many nodes each is to be,
 //! !routing forward               and whether requests are passed on
+//! !replicated                    after these: the nodes form a replicated server
 //! !table                         nodes, and where the shards are; ~!table until it is as the script says
 //! !admin transfer all 2           what `aryavarth cluster transfer|drain|undrain|remove|…` asks a node for
 //! !recover                       the plan of `aryavarth cluster recover`

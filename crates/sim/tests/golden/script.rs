@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_cluster::AdminRequest;
+use aryavarth_replication::Timing;
 use aryavarth_server::simulation::ClientEnd;
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};
 use aryavarth_testkit::golden::{merged, show, steps, words};
 use aryavarth_testkit::{Reply, request, take};
-use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
+use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
 
 /// How often what is asked again and again is asked at most, and how long it waits in between.
 const TRIES: u32 = 200;
@@ -97,6 +98,7 @@ impl Session {
             }
             "!factor" => self.plan.factor = ReplicationFactor::new(number(rest)).unwrap(),
             "!routing" if rest == "forward" => self.plan.routing = Routing::Forward,
+            "!replicated" => self.cluster().configure(Mode::Replicated, Timing::default()),
             "!start" => return self.start(machines(rest)),
             "!admin" => return self.request(rest),
             "!recover" => return self.recover(None),
@@ -229,6 +231,7 @@ fn read_request(text: &str) -> AdminRequest {
         ["drain", node] => AdminRequest::Drain(number(node)),
         ["undrain", node] => AdminRequest::Undrain(number(node)),
         ["remove", node] => AdminRequest::Remove(number(node)),
+        ["remove", node, "force"] => AdminRequest::RemoveForced(number(node)),
         ["remove", node, "lost"] => AdminRequest::RemoveLost(number(node)),
         ["transfer", "all", to] => AdminRequest::Transfer { shard: None, to: number(to) },
         ["transfer", shard, to] => {

@@ -4,14 +4,14 @@
 //!  three nodes, three copies ─▶ one is drained ─▶ two nodes hold one copy of each shard, not two
 //! ```
 //!
-//! Draining one node after the other could leave fewer copies than intended. So the current live
+//! Such a drain would wait until another node joins, so it is refused at once. The current live
 //! copies are compared with the placement without the node.
 
 use super::wanted;
 use crate::error::{Error, Result};
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::{Change, Replicas, ReplicationFactor, Topology};
+use crate::topology::{Change, Replicas, Topology};
 
 /// Checks that draining an active node leaves no group with fewer copies than now. Nodes in other
 /// states are already losing their replicas.
@@ -27,7 +27,7 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
         return Ok(());
     }
     let mut without = topology.clone();
-    without.apply(&Change::SetNodeState { node, state: NodeState::Draining })?;
+    without.apply(&Change::ForceDrain { node })?;
     let gone = topology.nodes_in(NodeState::Gone);
     let groups = topology.groups().zip(wanted(&without).into_values());
     let losses = groups.filter_map(|((shard, group), wanted)| {
@@ -43,12 +43,7 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
 
 /// The number of live copies of a group that are to stay.
 fn copies(topology: &Topology, shard: ShardId, group: &Replicas, gone: &NodeSet) -> usize {
-    let factor = topology.replication_factor();
-    let enough = match shard {
-        META_GROUP => factor.max(ReplicationFactor::Three),
-        _ => factor,
-    };
-    (&group.voters - gone).len().min(usize::from(enough.get()))
+    (&group.voters - gone).len().min(usize::from(topology.required_copies(shard).get()))
 }
 
 #[cfg(test)]

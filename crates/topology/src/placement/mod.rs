@@ -9,7 +9,10 @@
 //! failure of either node would stop the group. The same holds for three of four. If a node is
 //! gone, its groups keep all live copies: its place is kept until another node can take it
 //! ([`group_size`]). The meta group does not keep the place of a node that an operator has removed,
-//! if three voters are left.
+//! if it has its required copies without it.
+//!
+//! **Drains.** A draining node keeps a required copy until an active node can take it, unless the
+//! drain is forced. So a node that is lost during a drain costs only its own copies.
 //!
 //! **Where.** On active nodes, in as many zones as possible. A node without a zone counts as its
 //! own zone. Each shard has a replica in the zone for leaders. The bytes on two nodes differ by about
@@ -68,11 +71,11 @@ pub fn keeps_place(topology: &Topology, node: NodeId) -> bool {
     groups.any(|(shard, group)| group.outcome().contains(&node) && wanted[&shard].contains(&node))
 }
 
-/// The number of voters that a group should have, if `active` nodes could hold one, `kept` of them
-/// do, and `lost` of its voters are gone.
+/// The number of voters that a group should have, if `active` nodes could hold one, it has `kept`
+/// live copies, and `lost` of its voters are not active.
 ///
 /// The greatest odd number that exceeds neither the factor nor the active nodes. If that is less
-/// than the live copies, places of gone nodes are kept, so that the number stays odd.
+/// than the live copies, the places of those voters are kept, so that the number stays odd.
 pub fn group_size(factor: ReplicationFactor, active: usize, kept: usize, lost: usize) -> usize {
     let factor = usize::from(factor.get());
     let mut size = odd(factor.min(active));
@@ -105,8 +108,8 @@ struct PlannedNode {
 struct PlannedGroup {
     /// Active nodes that had a replica.
     before: Vec<usize>,
-    /// Gone nodes whose place may be kept.
-    gone: NodeSet,
+    /// Voters that stay if the active nodes are too few: draining ones, then gone ones.
+    reserves: Vec<NodeId>,
     voters: Vec<usize>,
     size: usize,
     weight: u64,
@@ -136,12 +139,14 @@ impl Plan {
         let weights = Weights::recorded(topology, Quantity::Bytes);
         let gone = topology.nodes_in(NodeState::Gone);
         let draining = topology.nodes_in(NodeState::Draining);
+        let unforced = &draining - &topology.forced_drains();
         for (index, (shard, group)) in topology.groups().enumerate() {
             let (outcome, factor) = (group.outcome(), topology.factor_of(shard));
             let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
             let before: Vec<usize> = outcome.iter().filter_map(find).collect();
             let mut gone = &outcome & &gone;
-            if shard == META_GROUP && before.len() >= 3 {
+            let required = topology.required_copies(shard);
+            if shard == META_GROUP && before.len() >= usize::from(required.get()) {
                 // The meta group does not need as many voters. A removed node would stay in its
                 // list until another node joins.
                 gone.retain(|node| !topology.leaves(*node));
@@ -149,11 +154,16 @@ impl Plan {
             // The copy on a draining node is live, too, and an active node can take it.
             let live =
                 (before.len() + outcome.intersection(&draining).count()).min(plan.nodes.len());
-            let size = group_size(factor, plan.nodes.len(), live, gone.len());
+            let lacking = usize::from(required.get()).saturating_sub(plan.nodes.len());
+            let sound = before.len() + outcome.intersection(&unforced).count();
+            let waiting = outcome.intersection(&unforced).take(lacking);
+            let reserves: Vec<NodeId> = waiting.chain(&gone).copied().collect();
+            let smallest = group_size(required, plan.nodes.len(), sound, reserves.len());
+            let size = group_size(factor, plan.nodes.len(), live, gone.len()).max(smallest);
             let stays = shard == META_GROUP || (size == 1 && factor != ReplicationFactor::One);
             plan.groups.push(PlannedGroup {
                 before: before.clone(),
-                gone,
+                reserves,
                 voters: Vec::new(),
                 size,
                 weight: weights.of(shard),
@@ -294,9 +304,8 @@ impl Plan {
         self.nodes[node].weight -= self.groups[group].weight;
     }
 
-    /// If there are not enough active nodes, gone ones stay in the list.
     fn voters(&self, planned: &PlannedGroup) -> NodeSet {
         let active = planned.voters.iter().map(|&node| self.nodes[node].id);
-        active.chain(planned.gone.iter().copied()).take(planned.size).collect()
+        active.chain(planned.reserves.iter().copied()).take(planned.size).collect()
     }
 }

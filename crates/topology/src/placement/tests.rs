@@ -99,7 +99,7 @@ fn a_group_keeps_both_live_copies_if_it_loses_a_node_during_a_drain() {
     (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
     put(&mut topology, 3, NodeState::Draining);
     put(&mut topology, 2, NodeState::Gone);
-    assert!(wanted(&topology).values().all(|voters| *voters == set(&[1, 2, 4])));
+    assert!(wanted(&topology).values().all(|voters| *voters == set(&[1, 3, 4])));
 }
 
 #[test]
@@ -108,10 +108,21 @@ fn a_drained_node_loses_all_replicas() {
     converge(&mut topology);
     put(&mut topology, 2, NodeState::Draining);
     assert_eq!(voters_of(&topology), vec![set(&[1, 3, 4]); 17]);
-    put(&mut topology, 3, NodeState::Draining);
+    topology.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
     let voters = voters_of(&topology);
     assert!(voters.iter().all(|voters| voters.len() == 1));
     assert!(spread_of(&loads(&topology, &voters)) <= 1, "{voters:?}");
+}
+
+#[test]
+fn force_ends_with_its_drain() {
+    let mut topology = active(1, 3, &[None; 3]);
+    converge(&mut topology);
+    topology.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
+    assert_eq!(voters_of(&topology)[1].len(), 1);
+    put(&mut topology, 3, NodeState::Active);
+    put(&mut topology, 3, NodeState::Draining);
+    assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 2]);
 }
 
 #[test]
@@ -254,14 +265,16 @@ proptest! {
         let nodes = topology.nodes_in(NodeState::Active);
         let gone = topology.nodes_in(NodeState::Gone);
         for ((shard, group), voters) in topology.groups().zip(voters_of(&topology)) {
-            let live = &nodes | &topology.nodes_in(NodeState::Draining);
-            let kept = (&group.voters & &live).len().min(nodes.len());
-            let lost = (&group.voters & &gone).len();
-            let size = group_size(topology.factor_of(shard), nodes.len(), kept, lost);
-            prop_assert_eq!(voters.len(), size);
-            prop_assert_eq!(size % 2, 1);
+            let factor = topology.factor_of(shard);
+            prop_assert!(voters.len() >= group_size(factor, nodes.len(), 0, 0));
+            prop_assert!(voters.len() <= usize::from(factor.get()));
+            prop_assert_eq!(voters.len() % 2, 1);
+            let required = usize::from(topology.required_copies(shard).get());
+            let sound = (&group.voters - &gone).len().min(required);
+            // No move leaves an even number of voters.
+            prop_assert!((&voters - &gone).len() >= sound || group.voters.len() % 2 == 0);
             for node in voters.difference(&nodes) {
-                prop_assert!(gone.contains(node) && group.voters.contains(node));
+                prop_assert!(group.voters.contains(node));
                 prop_assert!(nodes.is_subset(&voters), "a place kept that somebody could take");
             }
         }

@@ -19,12 +19,14 @@
 //! | `mod.rs` | [`next_step`]: node states, leadership transfers, removal of nodes |
 //! | `new_move.rs` | which move begins next |
 //! | `running_move.rs` | the steps of one move |
+//! | `sound_copies.rs` | whether a move would drop a copy that its group needs |
 //! | `split.rs` | when a shard is split, and where |
 //!
 //! # Invariants
 //! - A group has one move at a time, and within it one membership change at a time.
 //! - Voters change only to a set with a reachable majority, whose new members have caught up. A
 //!   leader that will lose its vote transfers leadership first.
+//! - A group drops no sound copy while it lacks a required one, unless a drain is forced.
 //! - A move for balance keeps the voters spread over the zones.
 //! - No node sends or receives copies for more groups than [`Limits`] allow.
 //! - A node is removed only when neither the topology nor a group lists it.
@@ -32,6 +34,7 @@
 
 mod new_move;
 mod running_move;
+mod sound_copies;
 mod split;
 #[cfg(test)]
 mod tests;

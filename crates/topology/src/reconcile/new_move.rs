@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::node::{NodeId, NodeSet, NodeState, Zone};
 use crate::placement::wanted;
 use crate::placement::weights::{Quantity, Weights};
+use crate::reconcile::sound_copies::MoveSafety;
 use crate::reconcile::{Step, View};
 use crate::shards::ShardId;
 use crate::topology::{Change, Move, Topology};
@@ -49,7 +50,8 @@ impl View<'_> {
         let nothing_waits = splits.is_empty() && self.is_calm();
         let moves = idle.filter_map(|(shard, group, observation)| {
             let is_useful = |step: &Move| self.is_useful(shard, &group.voters, step, &shares);
-            let step = self.move_towards(&group.voters, wanted.get(&shard)?, &busy, &is_useful)?;
+            let step =
+                self.move_towards(shard, &group.voters, wanted.get(&shard)?, &busy, &is_useful)?;
             let is_complement = !is_useful(&step);
             if is_complement && !nothing_waits {
                 return None;
@@ -95,7 +97,14 @@ impl View<'_> {
             let Some(step) = group.running.as_ref().filter(|step| !step.add.is_empty()) else {
                 continue;
             };
-            let leader = self.observed.shards.get(&shard).map(|observation| observation.leader);
+            let observation = self.observed.shards.get(&shard);
+            // A complete copy may wait long for an unreachable voter. That must not delay repairs.
+            if observation.is_some_and(|observation| step.add.is_subset(&observation.caught_up))
+                && self.safety(shard, &group.voters, step) == MoveSafety::Waits
+            {
+                continue;
+            }
+            let leader = observation.map(|observation| observation.leader);
             let leader = leader.filter(|leader| !step.add.contains(leader));
             for &node in step.add.iter().chain(&leader) {
                 *busy.entry(node).or_default() += 1;
@@ -108,6 +117,7 @@ impl View<'_> {
     /// the next odd number, or removes surplus voters. So the number of voters stays odd.
     fn move_towards(
         &self,
+        shard: ShardId,
         voters: &NodeSet,
         wanted: &NodeSet,
         busy: &BTreeMap<NodeId, usize>,
@@ -121,22 +131,21 @@ impl View<'_> {
         if add.is_empty() && remove.is_empty() {
             return None;
         }
-        let is_stalled = add.iter().any(|node| self.observed.stalled.contains(node));
-        let leaves = |node: &NodeId| match self.state(*node) {
-            Some(NodeState::Draining) => true,
-            Some(NodeState::Gone) => is_stalled,
-            _ => false,
+        let leaves = |node: &NodeId| self.state(*node) != Some(NodeState::Active);
+        let is_blocked = |node: &NodeId| !self.observed.takes_copies(*node);
+        let required = usize::from(self.topology.required_copies(shard).get());
+        let needs_substitutes = match voters.len() < wanted.len().min(required) {
+            true => add.iter().any(is_blocked),
+            false => !add.is_empty() && add.iter().all(is_blocked) && remove.iter().any(leaves),
         };
-        let is_blocked =
-            !add.is_empty() && !add.iter().any(|&node| self.observed.takes_copies(node));
-        if is_blocked && remove.iter().any(leaves) {
+        if needs_substitutes {
             add.extend(self.substitutes(voters, wanted));
         }
         let reachable = add.iter().copied().filter(|&node| self.observed.takes_copies(node));
         let missing = wanted.len().saturating_sub(voters.len());
         let (added, removed) = match missing {
             0 if add.is_empty() => (0, remove.len()),
-            0 => return self.replacement(voters, wanted, reachable, &remove, is_useful),
+            0 => return self.replacement(shard, voters, wanted, reachable, &remove, is_useful),
             _ if missing.is_multiple_of(2) => (2, 0),
             _ => (1, 0),
         };
@@ -144,13 +153,19 @@ impl View<'_> {
         let remove = remove.into_iter().take(removed).collect();
         let step = Move { add, remove };
         let complete = step.add.len() == added;
-        (complete && self.observed.reaches_majority(&step.outcome(voters))).then_some(step)
+        (complete && self.may_begin(shard, voters, &step)).then_some(step)
+    }
+
+    fn may_begin(&self, shard: ShardId, voters: &NodeSet, step: &Move) -> bool {
+        self.observed.reaches_majority(&step.outcome(voters))
+            && self.safety(shard, voters, step) == MoveSafety::Safe
     }
 
     /// Replaces one voter. Both lists are in the order of preference, but zones come first: a move
     /// for balance must not give one zone the majority, not even until the next move.
     fn replacement(
         &self,
+        shard: ShardId,
         voters: &NodeSet,
         wanted: &NodeSet,
         add: impl Iterator<Item = NodeId>,
@@ -164,7 +179,7 @@ impl View<'_> {
             let outcome = step.outcome(voters);
             let crowding = self.crowding(&outcome);
             let is_allowed = crowding <= tolerated || self.state(old) != Some(NodeState::Active);
-            (is_allowed && self.observed.reaches_majority(&outcome))
+            (is_allowed && self.may_begin(shard, voters, &step))
                 .then(|| ((!is_useful(&step), self.worth(old), crowding), step))
         });
         moves.min_by_key(|(rank, _)| *rank).map(|(_, step)| step)
@@ -178,7 +193,7 @@ impl View<'_> {
         (0..zones.len()).map(|at| zones[..at].iter().filter(|it| **it == zones[at]).count()).sum()
     }
 
-    /// Other nodes that could have a replica, so that a leaving node need not wait for an
+    /// Other nodes that could have a replica, so that a repair or a drain need not wait for an
     /// unreachable one. Nodes with the fewest replicas come first.
     fn substitutes(&self, voters: &NodeSet, wanted: &NodeSet) -> Vec<NodeId> {
         let held = |node: NodeId| {

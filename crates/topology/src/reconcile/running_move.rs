@@ -4,15 +4,17 @@
 //! |---|---|
 //! | the voters of the outcome | remove leftover learners, then `FinishMove` |
 //! | voters that are neither the old ones, nor the outcome, nor both | abort: the topology was wrong about the group |
-//! | the move cannot succeed, and no new node votes yet | remove the new learners, then `AbortMove` |
+//! | the move cannot succeed or would drop a needed copy, and no new node votes yet | remove the new learners, then `AbortMove` |
 //! | a new node is not a learner yet | `AddLearner`, or wait until it is reachable |
 //! | a new node is behind | wait |
+//! | a reachable voter is removed, and a needed one is unreachable | wait |
 //! | no majority of the outcome is reachable and up to date | wait |
 //! | the leader is removed, and no voter stays | `ChangeVoters` to old and new voters together |
 //! | the leader is removed | `TransferLeader` to an up-to-date voter that stays, or wait for one |
 //! | otherwise | `ChangeVoters` to the outcome |
 
 use crate::node::{NodeId, NodeSet, NodeState};
+use crate::reconcile::sound_copies::MoveSafety;
 use crate::reconcile::{Reachability, ShardObservation, Step, View};
 use crate::shards::ShardId;
 use crate::topology::{Change, Move, Replicas};
@@ -40,7 +42,12 @@ impl RunningMove<'_> {
         let before = &self.group.voters;
         let both: NodeSet = before.union(&outcome).copied().collect();
         let is_known = self.observation.voters == *before || self.observation.voters == both;
-        if !is_known || self.cannot_succeed(&outcome) {
+        // Once a new node votes, the move can only go forward.
+        let safety = match self.observation.voters == *before {
+            true => self.view.safety(shard, before, self.step),
+            false => MoveSafety::Safe,
+        };
+        if !is_known || safety == MoveSafety::Unsafe || self.cannot_succeed(&outcome) {
             return Some(self.abort());
         }
         let fresh =
@@ -49,7 +56,7 @@ impl RunningMove<'_> {
             return self.reaches(node).then_some(Step::AddLearner { shard, node });
         }
         let ready = fresh().all(|node| self.reaches(node) && self.has_all(node));
-        if !ready || !self.can_commit(&outcome) {
+        if !ready || safety == MoveSafety::Waits || !self.can_commit(&outcome) {
             return None;
         }
         if outcome.contains(&self.observation.leader) {

@@ -91,9 +91,11 @@ fn a_move_waits_for_unreachable_nodes() {
     let topology = moving(&[4], &[2]);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[], &[]), &[4]), None);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[4]), None);
-    // A new set of voters of which two of three are there is good enough.
-    assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3]), voters(&[1, 3, 4]));
-    let lone = moving(&[], &[2, 3]);
+    // Node 2 keeps its copy while node 3 is away.
+    assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3]), None);
+    assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[2]), voters(&[1, 3, 4]));
+    let mut lone = moving(&[], &[2, 3]);
+    lone.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
     assert_eq!(next(&lone, observation(2, &[1, 2, 3], &[], &[]), &[1]), None);
 }
 
@@ -102,7 +104,9 @@ fn leadership_moves_to_an_up_to_date_voter() {
     let topology = moving(&[4], &[2]);
     let to = |node| Some(Step::TransferLeader { shard: SHARD, to: NodeId(node) });
     assert_eq!(next(&topology, observation(2, &[1, 2, 3], &[4], &[1]), &[]), to(3));
-    assert_eq!(next(&topology, observation(2, &[1, 2, 3], &[4], &[]), &[1]), to(3));
+    let mut forced = topology.clone();
+    forced.apply(&Change::ForceDrain { node: NodeId(2) }).unwrap();
+    assert_eq!(next(&forced, observation(2, &[1, 2, 3], &[4], &[]), &[1]), to(3));
     assert_eq!(next(&topology, observation(2, &[1, 2, 3], &[4], &[1, 3]), &[]), None);
 }
 
@@ -300,6 +304,38 @@ fn a_lost_copy_does_not_wait_for_a_node_without_progress() {
     let other = begun(&[first.0]).unwrap();
     assert_eq!(set(&[4, 5]), [first, other].into());
     assert_eq!(begun(&[4, 5]), None);
+}
+
+#[test]
+fn missing_copies_do_not_wait_for_a_dead_spare_node() {
+    for (voters, dead, added) in [
+        (&[1, 2, 3][..], 4, &[5][..]),
+        (&[1, 2, 3], 5, &[4]),
+        (&[1], 2, &[4, 5]),
+        (&[1], 4, &[2, 5]),
+    ] {
+        let mut topology = active(1, 3, &[None; 5]);
+        place(&mut topology, 1, voters);
+        put(&mut topology, 3, NodeState::Gone);
+        let step = next(&topology, observation(1, voters, &[], &[]), &[3, dead]);
+        let Some(Step::Log(Change::BeginMove { step, .. })) = step else { panic!("{step:?}") };
+        assert_eq!(step.add, set(added));
+    }
+}
+
+#[test]
+fn a_move_that_waits_for_a_voter_delays_no_repair() {
+    let mut topology = active(2, 3, &[None; 5]);
+    place(&mut topology, 1, &[1, 2, 3]);
+    place(&mut topology, 2, &[1, 2, 5]);
+    put(&mut topology, 5, NodeState::Gone);
+    let step = Move { add: set(&[4]), remove: set(&[2]) };
+    topology.apply(&Change::BeginMove { shard: SHARD, step }).unwrap();
+    let mut observed = seen(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3, 5]);
+    observed.shards.insert(ShardId(2), observation(1, &[1, 2, 5], &[], &[]));
+    let step = Move { add: set(&[4]), remove: set(&[5]) };
+    let repair = Step::Log(Change::BeginMove { shard: ShardId(2), step });
+    assert_eq!(next_step(&topology, &observed, Limits { copies_per_node: 1 }), Some(repair));
 }
 
 #[test]

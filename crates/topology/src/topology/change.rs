@@ -45,6 +45,11 @@ pub enum Change {
         node: NodeId,
         state: NodeState,
     },
+    /// Drains a node even if groups lose copies. The operator accepts the copies that the active
+    /// nodes can hold, so this forces the drains that are running, too.
+    ForceDrain {
+        node: NodeId,
+    },
     /// Removes a node without replicas for good.
     RemoveNode {
         node: NodeId,
@@ -121,6 +126,7 @@ impl Topology {
         let applied = match change {
             Change::AddNode(new) => self.add_node(new),
             Change::SetNodeState { node, state } => self.set_state(*node, *state),
+            Change::ForceDrain { node } => self.force_drain(*node),
             Change::RemoveNode { node } => self.remove_node(*node),
             Change::SetAddresses { node, client, peer } => self.set_addresses(*node, client, peer),
             Change::SetZone { node, zone } => Ok(set(&mut self.known(*node)?.zone, zone.clone())),
@@ -169,7 +175,24 @@ impl Topology {
             let (client, peer) = (known.client.clone(), known.peer.clone());
             self.check_addresses(node, &client, &peer)?;
         }
+        if from == NodeState::Draining && to != from {
+            self.end_forced_drain(node)?;
+        }
         Ok(set(&mut self.known(node)?.state, to))
+    }
+
+    fn force_drain(&mut self, node: NodeId) -> Result<Applied> {
+        let from = self.known(node)?.state;
+        let to = NodeState::Draining;
+        if from != to && !from.may_become(to) {
+            return Err(Error::ForbiddenState { node, from, to });
+        }
+        let mut forced = self.nodes_in(to);
+        forced.insert(node);
+        // Only draining nodes are listed, so the list changes whenever the state does.
+        let applied = self.set_forced_drains(&forced)?;
+        self.known(node)?.state = to;
+        Ok(applied)
     }
 
     fn remove_node(&mut self, node: NodeId) -> Result<Applied> {
@@ -187,6 +210,7 @@ impl Topology {
         if let Some(shard) = self.groups_of(node).next() {
             return Err(Error::NodeInUse { node, shard });
         }
+        self.end_forced_drain(node)?;
         self.nodes.remove(&node);
         self.settings.remove(&departures::leaving_setting(node));
         self.settings.remove(&departures::corruption_setting(node));
@@ -324,7 +348,7 @@ impl Topology {
         }
     }
 
-    fn set_setting(&mut self, name: &str, value: Option<&str>) -> Result<Applied> {
+    pub(super) fn set_setting(&mut self, name: &str, value: Option<&str>) -> Result<Applied> {
         check_setting(name, value.unwrap_or_default())?;
         if self.settings.get(name).map(String::as_str) == value {
             return Ok(Applied::Unchanged);

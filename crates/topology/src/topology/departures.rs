@@ -10,8 +10,12 @@
 //!
 //! Each reason is a shared setting, which is removed with the node. Names and values never change.
 
-use crate::node::NodeId;
-use crate::topology::{Change, Topology};
+use crate::error::Result;
+use crate::node::{NodeId, NodeSet};
+use crate::topology::{Applied, Change, Topology};
+
+/// The ids of [`Topology::forced_drains`], separated by spaces.
+const FORCED_SETTING: &str = "forced-drains";
 
 /// The progress of the replacement of a corrupt node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +47,25 @@ impl Topology {
     /// Whether an operator wants a node removed.
     pub fn leaves(&self, node: NodeId) -> bool {
         self.settings().contains_key(&leaving_setting(node))
+    }
+
+    /// The draining nodes that lose their replicas even if no other node can take them.
+    pub fn forced_drains(&self) -> NodeSet {
+        let ids = self.settings().get(FORCED_SETTING).into_iter().flat_map(|ids| ids.split(' '));
+        ids.filter_map(|id| id.parse().ok()).map(NodeId).collect()
+    }
+
+    pub(super) fn set_forced_drains(&mut self, nodes: &NodeSet) -> Result<Applied> {
+        let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        let value = (!ids.is_empty()).then(|| ids.join(" "));
+        self.set_setting(FORCED_SETTING, value.as_deref())
+    }
+
+    /// Force applies to one drain, and not to a later one of the same node.
+    pub(super) fn end_forced_drain(&mut self, node: NodeId) -> Result<()> {
+        let mut forced = self.forced_drains();
+        forced.remove(&node);
+        self.set_forced_drains(&forced).map(drop)
     }
 
     /// The progress of the replacement of a node; `None` if its store is intact.

@@ -207,6 +207,11 @@ impl Topology {
         if shard == META_GROUP { ReplicationFactor::META } else { self.factor }
     }
 
+    /// The copies that a group must keep. The meta group has more if there are nodes for them.
+    pub fn required_copies(&self, shard: ShardId) -> ReplicationFactor {
+        if shard == META_GROUP { self.factor.max(ReplicationFactor::Three) } else { self.factor }
+    }
+
     pub fn next_node(&self) -> NodeId {
         self.next_node
     }

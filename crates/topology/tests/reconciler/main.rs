@@ -16,6 +16,7 @@ use world::{Fate, World};
 enum Event {
     Join(u8),
     Drain(u8),
+    ForceDrain(u8),
     Undrain(u8),
     Die(u8),
     Pause(u8),
@@ -38,6 +39,7 @@ fn any_event() -> impl Strategy<Value = Event> {
     prop_oneof![
         2 => (0..4_u8).prop_map(Event::Join),
         1 => any::<u8>().prop_map(Event::Drain),
+        1 => any::<u8>().prop_map(Event::ForceDrain),
         1 => any::<u8>().prop_map(Event::Undrain),
         1 => any::<u8>().prop_map(Event::Die),
         1 => any::<u8>().prop_map(Event::Pause),
@@ -54,6 +56,7 @@ fn happen(world: &mut World, event: &Event) {
     match event {
         Event::Join(zone) => world.join(*zone),
         Event::Drain(which) => world.put(*which, NodeState::Draining),
+        Event::ForceDrain(which) => world.force_drain(*which),
         Event::Undrain(which) => world.put(*which, NodeState::Active),
         Event::Die(which) => world.die(*which),
         Event::Pause(which) => world.pause(*which),
@@ -101,6 +104,19 @@ proptest! {
         events in proptest::collection::vec(any_event(), 0..60),
     ) {
         lives_through(World::growing(most, factor), &events).assert_grown();
+    }
+
+    /// The same of a cluster that begins with all its copies, and so has some to lose.
+    #[test]
+    fn any_complete_cluster_comes_to_what_is_wanted(
+        nodes in 3..7_u8,
+        factor in prop_oneof![Just(3), Just(5)],
+        events in proptest::collection::vec(any_event(), 0..30),
+    ) {
+        let mut world = World::new(2, factor);
+        (1..nodes).for_each(|_| world.join(9));
+        world.converge();
+        lives_through(world, &events);
     }
 
     /// Undisturbed, hardly more is copied than placement says, and a move takes two entries of the log.

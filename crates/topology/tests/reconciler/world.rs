@@ -38,6 +38,8 @@ struct Group {
     /// A change of the voters that is not committed yet.
     pending: Option<NodeSet>,
     learners: NodeSet,
+    /// Learners that have never caught up.
+    copying: NodeSet,
     /// By member: ticks until it has caught up.
     behind: BTreeMap<NodeId, u8>,
     leader: Option<NodeId>,
@@ -79,6 +81,7 @@ impl World {
             voters: NodeSet::from([NodeId(1)]),
             pending: None,
             learners: NodeSet::new(),
+            copying: NodeSet::new(),
             behind: BTreeMap::new(),
             leader: Some(NodeId(1)),
             split_off: BTreeSet::new(),
@@ -131,6 +134,14 @@ impl World {
         let node = self.pick(which);
         let _ = self.topology.apply(&Change::SetNodeState { node, state }); // refused if it can't be
         if state == NodeState::Draining {
+            self.log(&Change::note_leaving(node));
+        }
+    }
+
+    pub fn force_drain(&mut self, which: u8) {
+        let node = self.pick(which);
+        // Refused if the node is gone.
+        if self.topology.apply(&Change::ForceDrain { node }).is_ok() {
             self.log(&Change::note_leaving(node));
         }
     }
@@ -218,6 +229,8 @@ impl World {
                     *ticks > 0
                 });
             });
+            let group = self.group(index);
+            group.copying.retain(|node| group.behind.contains_key(node));
         }
         self.elect_all();
         self.check();
@@ -297,12 +310,14 @@ impl World {
                 assert!(!group.voters.contains(node), "{node} has a vote already");
                 assert!(group.learners.insert(*node), "{node} learns already");
                 group.behind.insert(*node, COPYING);
+                group.copying.insert(*node);
                 self.check_copies();
             }
             Step::RemoveLearner { shard, node } => {
                 let group = self.stable_group(*shard);
                 assert!(group.learners.remove(node), "{node} does not learn");
                 group.behind.remove(node);
+                group.copying.remove(node);
             }
             Step::ChangeVoters { shard, voters } => self.change_voters(*shard, voters),
             Step::Split { shard, into } => {
@@ -325,6 +340,7 @@ impl World {
 
     fn change_voters(&mut self, shard: ShardId, voters: &NodeSet) {
         assert!(self.majority_up(voters), "{voters:?} could not commit");
+        self.check_sound_copies(shard, voters);
         let group = self.stable_group(shard);
         let leader = group.leader.unwrap();
         assert!(voters.contains(&leader), "the leader of {shard} takes its own vote");
@@ -410,11 +426,30 @@ impl World {
         }
     }
 
+    /// A group drops no sound copy while it has fewer than it should, except by force.
+    fn check_sound_copies(&self, shard: ShardId, voters: &NodeSet) {
+        let dropped = &self.groups[&shard].voters - voters;
+        if !dropped.is_disjoint(&self.topology.forced_drains()) {
+            return;
+        }
+        let before = self.topology.replicas(shard).unwrap().voters.len();
+        let needed = before.min(self.topology.required_copies(shard).get().into());
+        for lives in [&[Life::Up][..], &[Life::Up, Life::Paused]] {
+            let sound = |nodes: &NodeSet| {
+                nodes.iter().filter(|node| lives.contains(&self.lives[node])).count()
+            };
+            assert!(
+                sound(&dropped) == 0 || sound(voters) >= needed,
+                "shard {shard} drops {dropped:?}, and keeps {voters:?} of {:?}",
+                self.lives
+            );
+        }
+    }
+
     /// No node receives more copies at once than it may.
     fn check_copies(&self) {
         for node in self.lives.keys() {
-            let copying =
-                self.groups.values().filter(|group| group.learners.contains(node)).count();
+            let copying = self.groups.values().filter(|group| group.copying.contains(node)).count();
             assert!(copying <= LIMITS.copies_per_node, "{node} receives {copying} copies");
         }
     }
@@ -447,7 +482,15 @@ impl World {
                 // A dead node without replicas may stay in the list.
                 NodeState::Active => assert!(self.lives[&node.id] == Life::Up || !holds),
                 NodeState::Joining => panic!("{node:?} was not welcomed"),
-                NodeState::Draining => assert!(active.is_empty(), "{node:?} was not emptied"),
+                NodeState::Draining => {
+                    let is_needed = |shard| {
+                        active.len() < usize::from(self.topology.required_copies(shard).get())
+                    };
+                    let waits = holds
+                        && self.topology.groups_of(node.id).all(is_needed)
+                        && !self.topology.forced_drains().contains(&node.id);
+                    assert!(active.is_empty() || waits, "{node:?} was not emptied");
+                }
                 NodeState::Gone => assert!(holds, "{node:?} was not removed"),
             }
         }
