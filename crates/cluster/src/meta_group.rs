@@ -89,10 +89,6 @@ impl MetaGroup {
         if let Err(error) = self.version_file.raise(version) {
             tracing::warn!(%error, "cluster version not written");
         }
-        self.node.roster().raise_version(version);
-        if version >= aryavarth_topology::ClusterVersion::COMPRESSED_VALUES {
-            self.context.store.allow_compression();
-        }
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {

@@ -127,8 +127,6 @@ pub struct Compactor {
     pub saves_space: AtomicBool,
     /// Bytes copied in order to gather records, since the store was opened.
     pub gathered: AtomicU64,
-    /// False on a node until its cluster allows compressed values.
-    pub may_compress: AtomicBool,
 }
 
 impl Compactor {

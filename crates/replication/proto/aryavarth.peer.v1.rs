@@ -210,7 +210,7 @@ pub struct SnapshotChunk {
     /// Of the effects before their compression.
     #[prost(fixed32, tag = "3")]
     pub checksum: u32,
-    /// If present, the effects are an LZ4 block. Sent from cluster version 2 on.
+    /// If present, the effects are an LZ4 block.
     #[prost(uint32, optional, tag = "4")]
     pub uncompressed_length: ::core::option::Option<u32>,
 }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A release supports two cluster versions: its own, and that of the release before it. A feature that the
-//! older release does not understand has a constant here, and is used only from that cluster version on.
+//! older release does not understand gets a constant here, and is used only from that cluster version on.
+//! There is none yet: version 2 is that of the first release.
 //!
 //! # Invariant
 //! - The version of a cluster rises by one at a time, and never falls.
@@ -28,16 +29,6 @@ pub struct ClusterVersion(pub u16);
 
 impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
-    /// Chunks of snapshots are compressed with LZ4.
-    pub const COMPRESSED_SNAPSHOTS: ClusterVersion = ClusterVersion(2);
-    /// The change stream has the offsets of Redis replicas.
-    pub const STORED_OFFSETS: ClusterVersion = ClusterVersion(2);
-    /// Values may have the tag of module types, whose first byte names the type.
-    pub const MODULE_TYPES: ClusterVersion = ClusterVersion(2);
-    /// Streams may have idempotent producers.
-    pub const STREAM_PRODUCERS: ClusterVersion = ClusterVersion(2);
-    /// Compaction may compress values, after which the release before refuses the store.
-    pub const COMPRESSED_VALUES: ClusterVersion = ClusterVersion(2);
     /// The version of this release.
     pub const NEWEST: ClusterVersion = ClusterVersion(2);
 

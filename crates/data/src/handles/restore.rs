@@ -4,14 +4,11 @@ use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::sealed;
 use aryavarth_values::rdb::{self, DumpError};
-use aryavarth_values::stream::Stream;
 use aryavarth_values::time_to_live::Now;
-use aryavarth_values::types::{self, ValueType};
+use aryavarth_values::types;
 
 use super::context::Value;
 use super::key::IfTaken;
-use super::stream::check_producers_version;
-use super::value::check_cluster_version;
 use super::write::Event;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -40,12 +37,6 @@ pub(super) fn restore(
     let expires_at = deadline(cx.beginning())?;
     let mut charge = cx.data().charge(cx.caller.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
-    ValueType::of(tag, &bytes).map_or(Ok(()), |it| check_cluster_version(cx, it))?;
-    if tag == ValueType::Stream.tag()
-        && Stream::parse(&bytes).is_some_and(|it| it.producers.is_some())
-    {
-        check_producers_version(cx)?;
-    }
     // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());

@@ -39,7 +39,6 @@ pub(super) use self::open::Loaded;
 use self::open::OpenStream;
 pub use self::pending_range::PendingRange;
 use self::pending_range::is_idle;
-pub(super) use self::producers::check_version as check_producers_version;
 pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
 pub use self::release::{Deliveries, Release};
 pub use self::removal::Removal;

@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 use aryavarth::UnixMillis;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
-use aryavarth_topology::{ClusterVersion, Slot};
+use aryavarth_topology::Slot;
 use aryavarth_values::elements::{CollectionId, Part, position_suffix};
 use aryavarth_values::module::{
     Body, CHUNK, CHUNKS, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody,
@@ -137,7 +137,6 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
 
     fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
         let ValueAt { cx, key, expires_at, mut body, id, stored_length, .. } = self;
-        check_cluster_version(cx, Self::TYPE)?;
         let (body_length, state) = (state.body_length(), &state.encode());
         if !(stored_length..=MAX_BODY).contains(&body_length) {
             return Err(BAD_LENGTH);
@@ -246,25 +245,4 @@ fn has_room(
     let bytes = chunks * CHUNK + root.bytes.len() + 2 * key.len();
     cx.work().expect_bytes(bytes)?;
     cx.limits().has_room_for_elements(chunks + 2, bytes)
-}
-
-/// Fails while a node of the cluster may run a release that lacks the type.
-pub(super) fn check_cluster_version(cx: &Context<'_, '_>, value_type: ValueType) -> CommandResult {
-    require_version(cx, format_args!("the type {}", value_type.name()), value_type.info().since)
-}
-
-/// Fails in a cluster whose version is below `since`. The error names `what` needs it.
-pub(super) fn require_version(
-    cx: &Context<'_, '_>,
-    what: std::fmt::Arguments<'_>,
-    since: ClusterVersion,
-) -> CommandResult {
-    let Some(cluster) = &cx.data().cluster else { return Ok(()) };
-    let version = cluster.views.newest().topology.as_ref().map(|topology| topology.version());
-    if version.unwrap_or_default() >= since {
-        return Ok(());
-    }
-    Err(CommandError::because(format!(
-        "{what} needs cluster version {since}: upgrade all nodes, and run CLUSTER FINALIZE"
-    )))
 }

@@ -27,7 +27,7 @@ impl Compactor {
             Compression::Auto => self.segments.memory.is_exceeded(),
             Compression::Always => true,
         };
-        is_wanted && IS_AVAILABLE && self.may_compress.load(Ordering::Relaxed)
+        is_wanted && IS_AVAILABLE
     }
 
     /// Judges one segment, and rewrites it if it shrinks enough.

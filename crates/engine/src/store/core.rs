@@ -30,7 +30,7 @@ use crate::expiry::Expirer;
 use crate::keyspaces::Keyspaces;
 use crate::log::end::LogEnd;
 use crate::log::{Segment, Segments};
-use crate::options::{Options, Timekeeper};
+use crate::options::Options;
 use crate::replicated::LockedLogs;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::Contents;
@@ -103,7 +103,6 @@ impl Core {
             signals: signals.clone(),
             saves_space: AtomicBool::new(false),
             gathered: AtomicU64::new(0),
-            may_compress: AtomicBool::new(options.timekeeper == Timekeeper::Machine),
         });
         let expirer = Arc::new(Expirer::new(contents.clone()));
         let committer = Arc::new(Committer::new(

@@ -230,13 +230,6 @@ impl KvStore {
         self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
     }
 
-    /// Lets [`Options::compression`] take effect on a node, whose store has
-    /// [`Timekeeper::Cluster`](crate::Timekeeper::Cluster). Until then it compresses no plain value,
-    /// so that the node can go back to the previous release.
-    pub fn allow_compression(&self) {
-        self.core().compactor.may_compress.store(true, Ordering::Relaxed);
-    }
-
     /// How full the disk is. Cheap enough to call before each write.
     pub fn fullness(&self) -> Fullness {
         let core = self.core();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
-use aryavarth::{Compression, Error, Keyspace, KvStore, Maintenance, Options, Timekeeper, restore};
+use aryavarth::{Compression, Error, Keyspace, KvStore, Maintenance, Options, restore};
 use aryavarth_testkit::eventually;
 
 const KEYS: u64 = 600;
@@ -233,20 +233,6 @@ fn auto_begins_when_memory_is_short_and_only_never_goes_back() {
     assert!(rewrite(&store, 13) > 0);
     store.close().unwrap();
     assert_eq!(rewrite(&open(&disk, Compression::Never), 2), 0);
-}
-
-#[test]
-fn a_node_waits_for_its_cluster() {
-    let disk = SimDisk::new();
-    let options = options(&disk, Compression::Always).timekeeper(Timekeeper::Cluster);
-    let store = KvStore::open_with("/store", options).unwrap();
-    fill(&store);
-    store.remove(key(0)).unwrap();
-    store.compact().unwrap();
-    assert!(!has_compression_flag(&disk));
-    store.allow_compression();
-    store.compact().unwrap();
-    assert!(has_compression_flag(&disk));
 }
 
 #[test]

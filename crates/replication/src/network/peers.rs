@@ -16,7 +16,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::ClusterVersion;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -272,10 +271,6 @@ impl Peers {
             peer.urgent.set_cut(nodes.contains(node));
             peer.entries.set_cut(nodes.contains(node));
         }
-    }
-
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.0.identity_headers.roster.version()
     }
 
     /// The connections to `node`. `address` counts only if the roster has no newer one.

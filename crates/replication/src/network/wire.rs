@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use aryavarth::{Fullness, WriteBatch};
 use aryavarth_raft::{Ballot, Body, Payload, Response};
-use aryavarth_topology::ClusterVersion;
 use bytes::Bytes;
 
 use crate::effects;
@@ -211,17 +210,13 @@ pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
     }
 }
 
-/// Part `number` of a snapshot, in a form that all nodes of a cluster with this version can read.
-pub(crate) fn chunk(
-    number: u64,
-    records: &WriteBatch,
-    version: ClusterVersion,
-) -> proto::SnapshotChunk {
+/// Part `number` of a snapshot, compressed if that makes it shorter.
+pub(crate) fn chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
     let effects = effects::encode(records);
     let checksum = chunk_checksum(number, &effects);
     let length =
         u32::try_from(effects.len()).ok().filter(|length| *length <= MAX_LENGTH_TO_COMPRESS);
-    if version >= ClusterVersion::COMPRESSED_SNAPSHOTS && length.is_some() {
+    if length.is_some() {
         let compressed = lz4_flex::compress(&effects);
         if compressed.len() < effects.len() {
             let effects = compressed.into();
@@ -338,18 +333,17 @@ mod tests {
     fn chunks_are_checked() {
         let mut batch = WriteBatch::new();
         batch.set("key", "value");
-        let good = chunk(1, &batch, ClusterVersion::NEWEST);
+        let good = chunk(1, &batch);
         assert_eq!(to_chunk(&good).unwrap().len(), 1);
         let moved = proto::SnapshotChunk { number: 2, ..good };
         assert_eq!(to_chunk(&moved).unwrap_err(), Malformed::Checksum);
     }
 
     #[test]
-    fn chunks_are_compressed_only_if_all_nodes_can_read_that() {
+    fn chunks_are_compressed() {
         let mut batch = WriteBatch::new();
         batch.set("key", "value".repeat(1000));
-        assert_eq!(chunk(1, &batch, ClusterVersion::FIRST).effects, effects::encode(&batch));
-        let compressed = chunk(1, &batch, ClusterVersion::COMPRESSED_SNAPSHOTS);
+        let compressed = chunk(1, &batch);
         assert!(compressed.effects.len() < 200);
         assert_eq!(effects::encode(&to_chunk(&compressed).unwrap()), effects::encode(&batch));
         for wrong in [10, u32::MAX] {

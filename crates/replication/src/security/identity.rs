@@ -22,13 +22,12 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
-use aryavarth_topology::ClusterVersion;
 pub use aryavarth_topology::{ClusterId, Incarnation, NodeId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with another one are refused, so raising it prevents
-/// rolling upgrades. New features use a [`ClusterVersion`] instead.
+/// rolling upgrades. New features use a cluster version instead.
 pub const PROTOCOL: u32 = 6;
 
 /// The cluster of a process that is not a node yet.
@@ -72,7 +71,6 @@ pub enum Refusal {
 impl Refusal {
     const ALL: [(Refusal, &'static str); 6] = [
         (Refusal::NoIdentity, "no-identity"),
-        // Older releases understand this word as "upgrade this node".
         (Refusal::AnotherProtocol, "protocol-too-new"),
         (Refusal::AnotherCluster, "another-cluster"),
         (Refusal::WrongSecret, "wrong-secret"),
@@ -104,28 +102,17 @@ impl Refusal {
     }
 }
 
-/// The incarnations of known nodes, the addresses of nodes that have moved, and the cluster
-/// version. The first incarnation seen of a node is accepted.
+/// The incarnations of known nodes, and the addresses of nodes that have moved.
+/// The first incarnation seen of a node is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
-    version: Arc<RwLock<ClusterVersion>>,
     excluded: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
 impl Roster {
-    /// From now on uses the features of this cluster version.
-    pub fn raise_version(&self, version: ClusterVersion) {
-        let mut known = self.version.write();
-        *known = version.max(*known);
-    }
-
-    pub(crate) fn version(&self) -> ClusterVersion {
-        *self.version.read()
-    }
-
     /// From now on accepts only this incarnation of `node`.
     pub fn expect(&self, node: NodeId, incarnation: Incarnation) {
         let mut known = self.incarnations.write();

@@ -36,9 +36,8 @@ pub(super) fn start(
     split_off: BTreeSet<ShardId>,
 ) -> Result<mpsc::Receiver<Read>> {
     let (store, shard) = (Arc::clone(&replica.store), replica.shard);
-    let version = replica.peers.cluster_version();
     let chunks = store.export(shard)?.zip(0..).map(move |(records, number)| {
-        Ok(Read::Chunk(wire::chunk(number, &records?, version).encode_to_vec().into()))
+        Ok(Read::Chunk(wire::chunk(number, &records?).encode_to_vec().into()))
     });
     let reads = chunks.chain([Ok(Read::End)]).map_while(move |read: Result<Read>| {
         // After a split, keys that the shard had at the base may be missing.

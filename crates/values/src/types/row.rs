@@ -1,7 +1,5 @@
 //! A row of the table of types: the names of a type, and its functions on stored bytes.
 
-use aryavarth_topology::ClusterVersion;
-
 use super::value_type::{ModuleType, ValueType};
 use super::{Collection, Division, Exchange, expiring_hash};
 use crate::elements::{Element, MainParts, Put};
@@ -20,8 +18,6 @@ pub struct TypeInfo {
     pub summary_command: Option<&'static str>,
     /// The reply of `OBJECT ENCODING`, unless the value is a small collection or string.
     pub encoding: &'static str,
-    /// A cluster refuses such values before it has this version.
-    pub since: ClusterVersion,
 }
 
 /// How clients measure a value.
@@ -35,9 +31,7 @@ pub struct Length {
 
 impl TypeInfo {
     pub const fn new(number: u8, name: &'static str) -> TypeInfo {
-        let is_module = number >= ModuleType::FIRST_NUMBER;
-        let since = if is_module { ClusterVersion::MODULE_TYPES } else { ClusterVersion::FIRST };
-        TypeInfo { number, name, length: None, summary_command: None, encoding: "raw", since }
+        TypeInfo { number, name, length: None, summary_command: None, encoding: "raw" }
     }
 
     pub const fn length(self, command: &'static str, unit: &'static str) -> TypeInfo {
@@ -50,10 +44,6 @@ impl TypeInfo {
 
     pub const fn encoding(self, encoding: &'static str) -> TypeInfo {
         TypeInfo { encoding, ..self }
-    }
-
-    pub const fn since(self, since: ClusterVersion) -> TypeInfo {
-        TypeInfo { since, ..self }
     }
 }
 

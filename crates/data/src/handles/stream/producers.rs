@@ -2,7 +2,6 @@
 //!
 //! An entry and its message are in one batch. Each new message removes some that have expired.
 
-use aryavarth_topology::ClusterVersion;
 use aryavarth_values::elements::{CollectionId, Part};
 use aryavarth_values::list::End;
 use aryavarth_values::stream::{
@@ -14,7 +13,6 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
-use crate::handles::value::require_version;
 
 /// Maximum number of expired messages that a new one removes, and of those beyond the maximum size.
 const REMOVED_AT_ONCE: usize = 4;
@@ -82,15 +80,9 @@ impl StreamAt<'_, '_, '_> {
         if retention == producers.retention {
             return Ok(());
         }
-        check_version(self.cx)?;
         producers.set_retention(retention);
         found.save(self.cx, self.key, None)
     }
-}
-
-/// Fails if some nodes could not read a stream with producers.
-pub(in crate::handles) fn check_version(cx: &Context<'_, '_>) -> CommandResult {
-    require_version(cx, format_args!("an idempotent producer"), ClusterVersion::STREAM_PRODUCERS)
 }
 
 fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
@@ -100,7 +92,7 @@ fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
             "the producer ID and the idempotent ID have more than {LONGEST_MESSAGE} bytes"
         )));
     }
-    check_version(cx)
+    Ok(())
 }
 
 /// The collection of a large stream with producers, their epoch, and the lowest id that has not expired.

@@ -9,7 +9,6 @@ use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::error::{CommandResult, LOST};
 use aryavarth_resp::cmd;
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_topology::ClusterVersion;
 use aryavarth_write_path::{Note, Signal};
 
 use super::Request;
@@ -64,11 +63,7 @@ pub(super) fn resume(
 /// If this node cannot write as the leader now. The replica then asks again, with the same offset.
 fn join_stream(server: &Server) -> io::Result<()> {
     let (data, feed) = (&*server.data, &server.primary.feed);
-    let is_understood = server.cluster.as_ref().is_none_or(|cluster| {
-        let view = cluster.views.newest();
-        view.topology.as_ref().is_some_and(|it| it.version() >= ClusterVersion::STORED_OFFSETS)
-    });
-    let Some(stream) = data.change_stream().filter(|_| is_understood && feed.may_join()) else {
+    let Some(stream) = data.change_stream().filter(|_| feed.may_join()) else {
         return Ok(());
     };
     let join = || -> CommandResult {
