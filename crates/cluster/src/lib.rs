@@ -59,9 +59,7 @@ pub use membership::identity_file::refuse_directory_of_node;
 pub use node::{ClusterNode, NodeContext, runtime};
 pub use options::{ClusterOptions, Policy};
 pub use peers::client::Peers;
-pub use peers::messages::{
-    AdminRequest, CLIENT_REQUESTS, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
-};
+pub use peers::messages::{AdminRequest, CLIENT_REQUESTS, reason_to_retry, retry_later};
 pub use recovery::{Recovery, recover};
 pub use repair::replacement::open_or_replace;
 pub use sentinel_addresses::SentinelAddresses;

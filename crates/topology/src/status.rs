@@ -106,7 +106,6 @@ pub struct ClusterStatus {
     pub summary: Summary,
     #[serde(default)]
     pub mode: crate::Mode,
-    #[serde(default)]
     pub cluster_version: ClusterVersion,
     /// `None` unless a node runs a release with a newer cluster version.
     #[serde(default)]

@@ -166,9 +166,7 @@ impl Fitness {
         self.fit_by_status(&group.status(), node, &Health::default())?;
         let health = match self.peers.ask(node, &PeerRequest::Health, PROMPT_TIMEOUT).await {
             Ok(PeerResponse::Health(health)) => health,
-            // An earlier release does not know the request.
-            Ok(_) => Health::default(),
-            Err(_) => return Err(Unfit::Unreachable),
+            Ok(_) | Err(_) => return Err(Unfit::Unreachable),
         };
         self.fit_by_status(&group.status(), node, &health)
     }

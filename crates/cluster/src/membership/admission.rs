@@ -124,8 +124,7 @@ impl Admission<'_> {
     async fn remove_replaced(&self, former: ReplacedNode) -> Result<(), NodeError> {
         let node = NodeId(former.node);
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        // An earlier release does not send the cluster.
-        if former.cluster != 0 && topology.cluster() != ClusterId(former.cluster) {
+        if topology.cluster() != ClusterId(former.cluster) {
             // A node of another cluster has this address, for example after `--init` by mistake.
             // The right cluster may answer elsewhere.
             return Err(NodeError::Later(format!("node {node} is of another cluster")));

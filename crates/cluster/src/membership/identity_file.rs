@@ -227,8 +227,7 @@ impl Written {
                 shards: self.sharding()?,
                 former: node()?,
                 incarnation: Incarnation(number(self.former_incarnation.as_deref()?)?),
-                // Older files do not say. This is the safe assumption.
-                replicas: self.holds.unwrap_or(StoreContent::Corrupt),
+                replicas: self.holds?,
             },
             _ => return None,
         };
@@ -299,23 +298,17 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_file_without_store_content_counts_as_corrupt() {
-        let data_dir = data_dir();
-        let text = "format = 1\nphase = \"replacing\"\nincarnation = \"1\"\ncluster = \"7\"\nnode = 3\nshards = 16\n\
-                    former_incarnation = \"2\"\n";
-        data_dir.replace(FILE, text.as_bytes()).unwrap();
-        let phase = IdentityFile::read(&data_dir).unwrap().unwrap().phase;
-        let Phase::Replacing { replicas, .. } = phase else { panic!("{phase:?}") };
-        assert_eq!(replicas, StoreContent::Corrupt);
-    }
-
-    #[test]
     fn malformed_identity_files_are_refused_with_the_cause() {
         let data_dir = data_dir();
         for (text, why) in [
             ("format = 3\nphase = \"joining\"\nfuture = 1", "newer release"),
             ("format = 1\nphase = \"member\"\nincarnation = \"1\"", "contradicts itself"),
             ("format = 1\nphase = \"retired\"\nincarnation = \"1\"", "contradicts itself"),
+            (
+                "format = 1\nphase = \"replacing\"\nincarnation = \"1\"\ncluster = \"7\"\nnode = 3\n\
+                 shards = 16\nformer_incarnation = \"2\"",
+                "empty the directory and join again",
+            ),
             ("garbage", "expected"),
         ] {
             data_dir.replace(FILE, text.as_bytes()).unwrap();

@@ -8,7 +8,7 @@
 //! The response to forwarded requests is their replies; or [`PeerResponse::Later`], if they had no
 //! effect and may be sent again. No reply begins with 'J'.
 //!
-//! Compatibility: fields are only ever added, and a missing field has its default. A node refuses a
+//! Compatibility: fields are only ever added, each with `serde(default)`. A node refuses a
 //! request that it does not know. Names on the wire never change: hence `rename`. What an older node
 //! would misunderstand needs a new [`ClusterVersion`].
 //!
@@ -35,9 +35,6 @@ use crate::status::{Missing, Summary};
 const CONTROL: u8 = b'J';
 /// The first byte of forwarded client requests.
 pub const CLIENT_REQUESTS: u8 = b'R';
-/// A flag in the third byte of forwarded client requests: the sender understands [`retry_later`].
-/// Earlier builds expect only replies.
-pub const UNDERSTANDS_RETRY: u8 = 4;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
@@ -127,16 +124,12 @@ pub struct Applicant {
     /// Its failure domain.
     pub zone: Option<String>,
     /// The corrupt node that this one replaces.
-    #[serde(default)]
     pub replaces: Option<ReplacedNode>,
     /// Whether it accepts connections at `peer` already, so that a member can check that.
-    #[serde(default)]
     pub listens: bool,
     /// How its clients see the cluster.
-    #[serde(default)]
     pub mode: aryavarth_topology::Mode,
     /// The cluster version of its release.
-    #[serde(default)]
     pub newest_version: ClusterVersion,
 }
 
@@ -161,7 +154,6 @@ pub struct ReplacedNode {
     pub node: u64,
     /// The incarnation of its directory.
     pub incarnation: u64,
-    #[serde(default)]
     pub cluster: u64,
 }
 
@@ -268,7 +260,6 @@ pub struct UpgradeOffer {
     /// Time left of the node's `finalize-after`; `None` if that setting is off.
     pub due_in_seconds: Option<u64>,
     /// Whether its directory refuses older releases already.
-    #[serde(default)]
     pub is_required: bool,
 }
 
@@ -356,10 +347,9 @@ pub struct News {
     pub node_reachability: Vec<(u64, PeerReachability)>,
     /// The addresses of the answering node, and of nodes that moved and are not in the topology
     /// yet.
-    #[serde(default)]
     pub places: Vec<(u64, String)>,
     /// The addresses of the Sentinel ports, for nodes that receive no heartbeats.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sentinels: Vec<(u64, String)>,
     /// The last heartbeats: of all nodes for `CLUSTER STATUS`, otherwise of the overdue ones.
     #[serde(rename = "heard")]

@@ -14,8 +14,7 @@ use crate::heartbeat::{receiver, sender};
 use crate::member::Member;
 use crate::membership::{admin_requests, admission};
 use crate::peers::messages::{
-    CLIENT_REQUESTS, LeaderReport, PeerRequest, PeerResponse, UNDERSTANDS_RETRY, decode, encode,
-    retry_later,
+    CLIENT_REQUESTS, LeaderReport, PeerRequest, PeerResponse, decode, encode, retry_later,
 };
 use crate::placement::orders;
 use crate::recovery::{self, exclusion};
@@ -30,9 +29,6 @@ pub(crate) const MAJORITY_TIMEOUT: Timeout = Timeout::from_secs(20);
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// The reply to client requests that an earlier build forwards while this node starts.
-const STARTING: &[u8] = b"-TRYAGAIN The node is starting\r\n";
 
 /// Receives the requests of other nodes. They may arrive before the member exists that answers
 /// them.
@@ -53,18 +49,13 @@ impl PeerRequestHandler {
 
 impl PeerHandler for PeerRequestHandler {
     fn answer(&self, from: NodeId, body: Bytes) -> Later<Bytes> {
-        let is_of_clients = body.first() == Some(&CLIENT_REQUESTS);
         let Some(member) = self.member() else {
-            let understands = body.get(2).is_some_and(|flags| flags & UNDERSTANDS_RETRY != 0);
-            if is_of_clients && !understands {
-                return Box::pin(std::future::ready(Bytes::from_static(STARTING)));
-            }
             return refuse("the node is starting");
         };
         if member.node.roster().is_excluded(from) {
             return Box::pin(std::future::ready(exclusion::answer(from, &body)));
         }
-        if is_of_clients {
+        if body.first() == Some(&CLIENT_REQUESTS) {
             return member.context.host.answer(from, body.slice(1..));
         }
         Box::pin(async move {

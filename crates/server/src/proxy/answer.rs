@@ -24,7 +24,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
         return Bytes::new();
     }
     let Some(received) = decode(body) else { return Bytes::new() };
-    let Received { protocol, database, user, requests, understands_retry } = received;
+    let Received { protocol, database, user, requests } = received;
     let selected = if user.is_none() { database.unstaged() } else { database };
     if server.data.databases.find(i64::from(selected.0)).is_none() {
         return Bytes::from_static(
@@ -40,16 +40,16 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     };
     let (peer_requests, replies) = PeerRequests::new(requests.to_vec());
     let Some(worker) = WorkerHandle::least_busy(server.workers.all()) else {
-        return response(PeerReplies::unread(), understands_retry);
+        return response(PeerReplies::unread());
     };
     worker.send(Message::PeerRequests { requests: peer_requests, from, login, protocol, database });
-    let response = replies.await.map(|replies| response(replies, understands_retry));
+    let response = replies.await.map(response);
     peer_replies::count(&server.data.memory, response.unwrap_or_default())
 }
 
 /// The response to the node that has forwarded the requests.
-fn response(PeerReplies { bytes, may_retry }: PeerReplies, understands_retry: bool) -> Bytes {
-    match may_retry && understands_retry {
+fn response(PeerReplies { bytes, may_retry }: PeerReplies) -> Bytes {
+    match may_retry {
         true => retry_later(&String::from_utf8_lossy(&bytes)),
         false => bytes.into(),
     }
@@ -73,11 +73,8 @@ mod tests {
     #[test]
     fn only_the_leader_decides_whether_requests_are_sent_again() {
         let error = "-TRYAGAIN Leadership of this shard changed; nothing was written\r\n";
-        let answer = |may_retry, understands_retry| {
-            response(PeerReplies { bytes: error.into(), may_retry }, understands_retry)
-        };
-        assert_eq!(reason_to_retry(&answer(true, true)).as_deref(), Some(error));
-        assert_eq!(answer(false, true), error, "a script has returned it");
-        assert_eq!(answer(true, false), error, "an earlier build expects replies");
+        let answer = |may_retry| response(PeerReplies { bytes: error.into(), may_retry });
+        assert_eq!(reason_to_retry(&answer(true)).as_deref(), Some(error));
+        assert_eq!(answer(false), error, "a script has returned it");
     }
 }

@@ -1,6 +1,6 @@
 //! Requests that a node forwards, and their bytes between nodes.
 
-use aryavarth_cluster::{CLIENT_REQUESTS, UNDERSTANDS_RETRY};
+use aryavarth_cluster::CLIENT_REQUESTS;
 use aryavarth_resp::{Protocol, cmd};
 use aryavarth_topology::Database;
 
@@ -94,8 +94,8 @@ impl ForwardedRequests {
 pub(super) fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
     let ForwardedRequests { database, user, .. } = forwarded;
     let has_database = *database != Database::FIRST;
-    let fields = u8::from(user.is_some()) * HAS_USER + u8::from(has_database) * HAS_DATABASE;
-    let (protocol, flags) = (forwarded.protocol.number(), fields | UNDERSTANDS_RETRY);
+    let flags = u8::from(user.is_some()) * HAS_USER + u8::from(has_database) * HAS_DATABASE;
+    let protocol = forwarded.protocol.number();
     let mut body = vec![CLIENT_REQUESTS, protocol.unsigned_abs() as u8, flags];
     if has_database {
         body.extend_from_slice(&database.0.to_le_bytes());
@@ -114,8 +114,6 @@ pub(super) struct Received<'b> {
     pub database: Database,
     pub user: Option<&'b [u8]>,
     pub requests: &'b [u8],
-    /// Whether the sender understands [`retry_later`].
-    pub understands_retry: bool,
 }
 
 /// Decodes the output of [`encode`] without its first byte.
@@ -132,8 +130,7 @@ pub(super) fn decode(body: &[u8]) -> Option<Received<'_>> {
         let (name, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         (user, rest) = (Some(name), after);
     }
-    let understands_retry = flags & UNDERSTANDS_RETRY != 0;
-    Some(Received { protocol, database, user, requests: rest, understands_retry })
+    Some(Received { protocol, database, user, requests: rest })
 }
 
 #[cfg(test)]
@@ -153,7 +150,7 @@ mod tests {
         let body = encode(&forwarded);
         let received = |database, user| {
             let (protocol, requests) = (Protocol::Three, &b"PING\r\n"[..]);
-            Some(Received { protocol, database, user, requests, understands_retry: true })
+            Some(Received { protocol, database, user, requests })
         };
         assert_eq!(decode(&body[1..]), received(Database::FIRST, Some(b"ann")));
         assert_eq!(decode(&body[1..9]), None, "the user's name is cut off");

@@ -24,7 +24,7 @@ use crate::encoding::bytes::{Reader, Writer};
 use crate::error::{Error, Result};
 use crate::topology::Topology;
 
-/// The newest version. Older ones can be decoded, newer ones are refused.
+/// The highest first byte of this release. A topology with a higher one is refused.
 pub const VERSION: u8 = 2;
 
 const KIND: u8 = b'T';

@@ -7,8 +7,8 @@
 //!  | settings: name, value
 //! ```
 //!
-//! The open shards are present only for growing clusters, which need version 2. A release that
-//! knows only version 1 cannot be part of one.
+//! The version byte says how the cluster gets its shards: 1 for a fixed number, 2 if it grows. Both
+//! are current. The open shards are present only for a growing cluster.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,6 @@ pub(super) fn write(writer: &mut Writer, topology: &Topology) {
     }
 }
 
-/// The lowest version that can encode the topology.
 pub(super) fn version(topology: &Topology) -> u8 {
     match topology.shards.sharding() {
         Sharding::Fixed(_) => 1,
