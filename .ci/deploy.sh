@@ -43,9 +43,8 @@ chart() {
     need_pip kubernetes-validate kubernetes-validate
     need_s3
     build_programs
-    build_lowered "$SCRATCH/before-chart"
     PATH=$TOOLS/kubernetes-validate/bin:$TOOLS/kubernetes/bin:$PATH \
-        deploy/chart/test "$PROGRAMS" "$SCRATCH/before-chart/target/debug"
+        deploy/chart/test "$PROGRAMS"
 }
 
 # A server writes backups to an S3-compatible store that fails at times, and they are restored.

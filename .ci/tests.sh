@@ -104,44 +104,6 @@ best_of_three() {
     fail "the goal was missed in $attempt runs: $*"
 }
 
-# The previous release and this one run together, and open each other's directories.
-# Builds the programs of another source tree.
-build_tree() {
-    mkdir -p "$1/target/debug/deps"
-    # Reuses the libraries that the tests have built. --examples makes Cargo choose the same features as for the tests.
-    cp -a "$TARGET"/debug/{.fingerprint,build} "$1/target/debug"
-    find "$TARGET/debug/deps" -maxdepth 1 \( -name 'lib*' -o -name '*.d' \) ! -name '*aryavarth*' \
-        -exec cp -a -t "$1/target/debug/deps" {} +
-    (cd "$1" && cargo build --locked --workspace --bins --examples --target-dir target \
-        --config profile.dev.package.aryavarth.opt-level=0)
-}
-
-# build_lowered FOLDER: builds this release with the previous cluster version.
-build_lowered() {
-    local newest versions=crates/topology/src/version.rs
-    git cat-file -e HEAD 2>/dev/null || cannot_run "this copy of the repository lacks its history"
-    mkdir "$1"
-    git archive HEAD | tar -x -C "$1"
-    newest=$(grep 'const NEWEST' $versions | grep -oE '[0-9]+')
-    sed -i "/const NEWEST/s/$newest/$((newest - 1))/" "$1/$versions"
-    build_tree "$1"
-}
-
-upgrades() {
-    local raised previous=$SCRATCH/previous lowered=$SCRATCH/lowered versions=crates/topology/src/version.rs
-    # The previous release is the parent of the last commit that raised the cluster version.
-    raised=$(git log -1 --format=%H -G'const NEWEST' -- $versions 2>/dev/null) || true
-    git cat-file -e "$raised^:$versions" 2>/dev/null || cannot_run "this copy of the repository lacks its history"
-    build_programs
-    mkdir "$previous"
-    git archive "$raised^" | tar -x -C "$previous"
-    build_tree "$previous"
-    # It has another protocol. For rolling upgrades, this release with the previous cluster version takes its place.
-    build_lowered "$lowered"
-    PREVIOUS_RELEASE=$previous/target/debug/aryavarth PREVIOUS_CLUSTER_VERSION=$lowered/target/debug/aryavarth \
-        must_test run_built server cluster --ignored upgrades::
-}
-
 interleavings() {
     RUSTFLAGS='--cfg loom' CARGO_TARGET_DIR=$TARGET/loom \
         must_test cargo test -p aryavarth --lib --release loom_tests

@@ -116,7 +116,7 @@ impl ClusterOptions {
             secret: Secret::new(secret),
             tls,
             timing: Timing::scaled_to(config.cluster_timeout.0),
-            newest_version: ClusterVersion::NEWEST,
+            newest_version: newest_version()?,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,
         })
@@ -130,6 +130,16 @@ impl ClusterOptions {
             Mode::Sharded => self.timing,
         }
     }
+}
+
+/// The cluster version of this release. In builds for tests, `TEST_CLUSTER_VERSION` replaces it, so
+/// that one build can act as both releases of an upgrade.
+fn newest_version() -> Result<ClusterVersion, NodeError> {
+    #[cfg(feature = "simulation")]
+    if let Ok(version) = std::env::var("TEST_CLUSTER_VERSION") {
+        return Ok(version.parse()?);
+    }
+    Ok(ClusterVersion::NEWEST)
 }
 
 impl Policy {

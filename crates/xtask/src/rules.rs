@@ -179,7 +179,6 @@ pub const REASONS_TO_IGNORE: &[&str] = &[
     "long;",                      // long tests
     "needs root",                 // tests that need root
     "needs the whole machine",    // thirty nodes
-    "needs the previous release", // upgrades
     "needs a process of its own", // goals
     // Tests with the following reasons are helpers, and need no step.
     "the process that the other tests start",

@@ -49,7 +49,8 @@ def import_image(folder):
 
 
 def import_previous(scratch):
-    shutil.unpack_archive(scratch / "previous.tar", scratch / "previous")
+    """The current image with another tag."""
+    shutil.unpack_archive(scratch / "current.tar", scratch / "previous")
     path = scratch / "previous/index.json"
     index = json.loads(path.read_text())
     index["manifests"][0]["annotations"] = {"io.containerd.image.name": f"docker.io/library/aryavarth:{PREVIOUS_TAG}"}

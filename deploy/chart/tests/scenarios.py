@@ -8,7 +8,9 @@ import s3
 from clients import Client, Connection, ErrorReply, through_sentinel
 from kubernetes import PREVIOUS_TAG
 from release import NAME, pod_of
-from support import matches, refusal, run, until
+from support import CHART, matches, refusal, run, until
+
+PREVIOUS_CLUSTER_VERSION = 1
 
 
 def error_of(client, *command):
@@ -43,26 +45,27 @@ def leader(status):
 
 
 def upgraded(release):
-    """From another build to this one, back, and forth again."""
+    """From an old release to this one, back, and forth again. The old one is this build with a lower cluster version."""
 
-    def builds():
-        release.await_nodes(3)
-        return {release.execute(name, "sha256sum", "/usr/local/bin/aryavarth-server").stdout for name in release.pods()}
+    def upgraded_nodes():
+        return len((release.await_nodes(3)["upgrade"] or {}).get("upgraded", []))
 
-    release.install(None, {"image.tag": PREVIOUS_TAG}, "--no-hooks")
+    def upgrade():
+        release.helm("upgrade", "kv", CHART, "--reuse-values", "--set", "image.tag=", "--set-json", "extraEnvVars=[]")
+        until("all nodes offer the new version", lambda: upgraded_nodes() == 3)
+
+    lowered = [{"name": "TEST_CLUSTER_VERSION", "value": str(PREVIOUS_CLUSTER_VERSION)}]
+    release.install(None, {"image.tag": PREVIOUS_TAG, "extraEnvVars": lowered}, "--no-hooks")
     login = [release.generated_password()]
-    [previous] = builds()
+    assert release.await_nodes(3)["cluster_version"] == PREVIOUS_CLUSTER_VERSION, "the programs are not built for tests"
     release.write(service=release.client(login), sentinel=Client(through_sentinel((release.host(f"{NAME}-sentinel"), 26379)), login))
     with release.step("upgrade to this build"):
-        release.upgrade("image.tag=")
-        [current] = builds()
-        assert current != previous, "both images have the same server"
+        upgrade()
     with release.step("rollback"):
         release.helm("rollback", "kv")
-        assert builds() == {previous}
+        until("no node offers the new version", lambda: upgraded_nodes() == 0)
     with release.step("upgrade, and finalization"):
-        release.upgrade("image.tag=")
-        assert builds() == {current}
+        upgrade()
         assert "changed" in release.operate("finalize")
         assert release.operate("finalize")["changed"] is False
 

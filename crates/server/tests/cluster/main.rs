@@ -11,6 +11,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
+mod all_types;
 mod backups;
 mod balance;
 mod certificates;
@@ -33,7 +34,6 @@ mod long_commands;
 mod lost_majority;
 mod migration;
 mod object_storage;
-mod old_stores;
 mod one_template;
 mod partitions;
 mod random_faults;

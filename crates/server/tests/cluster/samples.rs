@@ -23,7 +23,7 @@ use aryavarth_testkit::TestCluster;
 use aryavarth_testkit::cluster::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::old_stores::{ask, without_deadlines};
+use crate::all_types::{ask, without_deadlines};
 use crate::replicated;
 
 const NODES: usize = 3;

@@ -41,8 +41,8 @@ fn cluster_timeout() -> Duration {
     Duration::from_secs(if runs_ignored { 1 } else { 4 })
 }
 
-fn command_of(program: &Path, addresses: &str, words: &[&str]) -> Command {
-    let mut command = isolated(program);
+fn command_of(addresses: &str, words: &[&str]) -> Command {
+    let mut command = isolated(&program("aryavarth"));
     command.args(["--addr", addresses]).args(words);
     command
 }
@@ -56,8 +56,8 @@ pub struct TestCluster {
     settings: &'static [&'static str],
     /// The setting `join` of all nodes. Without it, the first node founds the cluster.
     join: Option<String>,
-    /// The program with which nodes are started.
-    program: PathBuf,
+    /// Replaces the cluster version of the build.
+    cluster_version: Option<u16>,
     host: String,
     network: Option<Network>,
     /// Where the certificates of the nodes are, if they talk over TLS.
@@ -83,7 +83,7 @@ impl TestCluster {
             lost_after: "0s",
             settings: &[],
             join: None,
-            program: program("aryavarth"),
+            cluster_version: None,
             host,
             network: None,
             certificates: None,
@@ -111,9 +111,9 @@ impl TestCluster {
         self.join = join;
     }
 
-    /// Nodes and single servers that start from now on run this program.
-    pub fn set_program(&mut self, program: &Path) {
-        self.program = program.to_owned();
+    /// Nodes that start from now on act as a release with this cluster version.
+    pub fn set_cluster_version(&mut self, version: u16) {
+        self.cluster_version = Some(version);
     }
 
     /// One node has these arguments, too.
@@ -177,7 +177,7 @@ impl TestCluster {
 
     /// What starts a node in a directory, at these addresses of clients and of other nodes.
     pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
-        let mut command = isolated(&self.program);
+        let mut command = isolated(&program("aryavarth"));
         command
             .args(["serve", "--cluster"])
             // A variable, so that an option of one node can override it.
@@ -191,6 +191,9 @@ impl TestCluster {
             .args(["--addr", client, "--peer-addr", peer])
             .env("ARYAVARTH_CLUSTER_SECRET_FILE", self.directory.path().join("secret"))
             .stdout(Stdio::null());
+        if let Some(version) = self.cluster_version {
+            command.env("TEST_CLUSTER_VERSION", version.to_string());
+        }
         if self.network.is_some() {
             command.args(["--protected-mode", "no"]);
         }
@@ -241,7 +244,7 @@ impl TestCluster {
     /// Starts a single server with the directory and the address of a node. Returns once it listens.
     pub fn start_single(&self, node: usize, settings: &[&str]) -> Process {
         let words = ["serve", "--admin-address", "", "--dir"];
-        let mut command = command_of(&self.program, self.address(node), &words);
+        let mut command = command_of(self.address(node), &words);
         let log = Log(self.directory.path().join(format!("single-{node}.log")));
         let mut process =
             Process::spawn(command.arg(self.store(node)).args(settings), &log).unwrap();
@@ -351,7 +354,7 @@ impl TestCluster {
 
     /// `aryavarth …` with these addresses, separated by commas.
     pub fn command_at(addresses: &str, words: &[&str]) -> Command {
-        command_of(&program("aryavarth"), addresses, words)
+        command_of(addresses, words)
     }
 
     /// Runs `aryavarth cluster …` as an operator, by way of a node: its exit code, and what it said.

@@ -13,11 +13,11 @@ use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{TestCluster, eventually};
 
 use super::{NODES, Shape, answer, beside, check_contents, on_store, samples, succeed};
-use crate::old_stores::{self, ask};
+use crate::all_types::{self, ask};
 
 const USER: &str = "reader on >secret ~* +@read";
 
-/// What `old_stores::fill` lacks. `KEY` stands for the prefix, and `MANY` for 2000 words.
+/// What `all_types::fill` lacks. `KEY` stands for the prefix, and `MANY` for 2000 words.
 const WRITES: &[&str] = &[
     "SETRANGE KEY:long 200000 end",
     "SETRANGE KEY:long 70000 middle",
@@ -58,7 +58,7 @@ fn fill(site: &TestCluster, shape: Shape, prefix: &str) {
         let document = format!("name=user-{number}{}", ",city=Mumbai".repeat(20));
         ask(&mut client, &format!("SET {prefix}:document:{number} {document}"));
     }
-    old_stores::fill(&mut client, prefix);
+    all_types::fill(&mut client, prefix);
     let many: Vec<String> = (0..2000).map(|number| format!("word-{number}")).collect();
     for write in WRITES.iter().filter(|write| shape.accepts(write)) {
         ask(&mut client, &write.replace("KEY", prefix).replace("MANY", &many.join(" ")));
@@ -74,7 +74,7 @@ fn contents(site: &TestCluster) -> String {
     let mut client = Client::new(site.addresses());
     let reads = ["old", "new"].into_iter().flat_map(|prefix| {
         let others = READS.iter().map(move |read| read.replace("KEY", prefix));
-        old_stores::reads(prefix).into_iter().chain(others)
+        all_types::reads(prefix).into_iter().chain(others)
     });
     reads.map(|read| answer(&mut client, &read) + "\n").collect()
 }

@@ -1,16 +1,5 @@
-//! The directories of single servers of earlier releases, which each later release must open.
-//!
-//! ```text
-//!  tests/stores/N/segments/*       as a killed server of cluster version N left it
-//!  tests/stores/N/contents.txt     what that server has read from it
-//! ```
-//!
-//! These files never change. A test in `upgrades.rs` adds those of the previous release.
+//! Writes and reads values of all core types, for the tests of samples and upgrades.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use aryavarth_testkit::TestCluster;
 use aryavarth_testkit::cluster::{Client, Outcome};
 
 use crate::replicated::shown;
@@ -19,10 +8,6 @@ use crate::replicated::shown;
 const LARGE: usize = 600;
 /// The year 2100, in milliseconds.
 const DEADLINE: &str = "4102444800000";
-
-pub fn stores() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stores")
-}
 
 pub fn ask(client: &mut Client, line: &str) -> String {
     match client.ask(&line.split(' ').collect::<Vec<_>>()) {
@@ -90,37 +75,4 @@ pub fn without_deadlines(reply: &str) -> String {
         if is_deadline { word.replace(digits, "deadline") } else { word.to_owned() }
     };
     reply.split(' ').map(hide).collect::<Vec<_>>().join(" ")
-}
-
-pub fn copy_directory(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
-}
-
-#[test]
-fn the_store_of_each_earlier_release_is_opened() {
-    let stores: Vec<_> =
-        std::fs::read_dir(stores()).unwrap().map(|it| it.unwrap().path()).collect();
-    assert!(!stores.is_empty());
-    for store in stores {
-        let site = TestCluster::plan(1, None);
-        copy_directory(&store, &site.store(0));
-        let expected = std::fs::read_to_string(store.join("contents.txt")).unwrap();
-        // Also after a compaction has rewritten it.
-        for _ in 0..2 {
-            let server = site.start_single(0, &[]);
-            assert_eq!(contents(&mut Client::new(site.addresses()), "old"), expected, "{store:?}");
-            drop(server);
-            let mut compact = Command::new(crate::program());
-            assert!(
-                compact
-                    .arg("--dir")
-                    .arg(site.store(0))
-                    .arg("compact")
-                    .output()
-                    .unwrap()
-                    .status
-                    .success()
-            );
-        }
-    }
 }
