@@ -1,6 +1,6 @@
 //! Bits of strings: `SETBIT GETBIT BITCOUNT BITPOS BITOP`, and `BITFIELD` for integers in them.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
@@ -15,29 +15,27 @@ use super::string::substrings::longest;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("setbit", setbit)
         .arity(4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW access update")
         .docs(
             "Writes one bit of a string, and returns the old bit",
             "2.2.0",
             "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("offset"), arg::integer("value")]),
+        .arguments(&[arg::KEY, OFFSET, arg::integer("value")]),
     Command::new("getbit", getbit)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Reads one bit of a string",
             "2.2.0",
             "Reads one record: the string, or a chunk of it",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("offset")]),
+        .arguments(&[arg::KEY, OFFSET]),
     Command::new("bitcount", bitcount)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Counts the bits that are 1 in a string, or in a part of it",
@@ -45,25 +43,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .arguments(&[
-            arg::key("key", 0),
-            arg::block(
-                "index",
-                &[
-                    arg::integer("start"),
-                    arg::integer("end"),
-                    arg::one_of(
-                        "index_unit",
-                        &[arg::token("byte", "BYTE"), arg::token("bit", "BIT")],
-                    )
-                    .optional()
-                    .since("7.0.0"),
-                ],
-            )
-            .optional(),
+            arg::KEY,
+            arg::block("index", &[arg::integer("start"), arg::integer("end"), UNIT]).optional(),
         ]),
     Command::new("bitpos", bitpos)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Finds the offset of the first 0 or 1 among the bits of a string",
@@ -71,33 +56,13 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::integer("bit"),
-            arg::block(
-                "index",
-                &[
-                    arg::integer("start"),
-                    arg::block(
-                        "end_index",
-                        &[
-                            arg::integer("end"),
-                            arg::one_of(
-                                "index_unit",
-                                &[arg::token("byte", "BYTE"), arg::token("bit", "BIT")],
-                            )
-                            .optional()
-                            .since("7.0.0"),
-                        ],
-                    )
-                    .optional(),
-                ],
-            )
-            .optional(),
+            arg::block("index", &[arg::integer("start"), END]).optional(),
         ]),
     Command::new("bitop", bitop)
         .arity(-4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(2, "OW update")
         .keys_in(3, -1, 1, "RO access")
         .hits()
@@ -125,8 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("bitfield", bitfield)
         .arity(-2)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW access update variable_flags")
         .key_flags_by(bitfield_flags)
         .docs(
@@ -134,78 +98,40 @@ pub(crate) const COMMANDS: &[Command] = &[
             "3.2.0",
             "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::one_of(
-                "operation",
-                &[
-                    arg::block(
-                        "encoding_offset",
-                        &[arg::string("encoding"), arg::integer("offset")],
-                    )
-                    .token("GET"),
-                    arg::block(
-                        "write",
-                        &[
-                            arg::one_of(
-                                "wrap_sat_fail",
-                                &[
-                                    arg::token("wrap", "WRAP"),
-                                    arg::token("sat", "SAT"),
-                                    arg::token("fail", "FAIL"),
-                                ],
-                            )
-                            .token("OVERFLOW")
-                            .optional(),
-                            arg::one_of(
-                                "write_operation",
-                                &[
-                                    arg::block(
-                                        "encoding_offset_value",
-                                        &[
-                                            arg::string("encoding"),
-                                            arg::integer("offset"),
-                                            arg::integer("value"),
-                                        ],
-                                    )
-                                    .token("SET"),
-                                    arg::block(
-                                        "encoding_offset_increment",
-                                        &[
-                                            arg::string("encoding"),
-                                            arg::integer("offset"),
-                                            arg::integer("increment"),
-                                        ],
-                                    )
-                                    .token("INCRBY"),
-                                ],
-                            ),
-                        ],
-                    ),
-                ],
-            )
-            .optional()
-            .multiple(),
-        ]),
+        .arguments(&[arg::KEY, arg::one_of("operation", &[GET, WRITE]).optional().multiple()]),
     Command::new("bitfield_ro", bitfield_ro)
         .arity(-2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Reads integers at bit offsets of a string",
             "6.0.0",
             "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("encoding_offset", &[arg::string("encoding"), arg::integer("offset")])
-                .token("GET")
-                .optional()
-                .multiple()
-                .repeat_token(),
-        ]),
+        .arguments(&[arg::KEY, GET.optional().multiple().repeat_token()]),
 ];
+
+const OFFSET: Argument = arg::integer("offset");
+const ENCODING: Argument = arg::string("encoding");
+const UNIT: Argument =
+    arg::one_of("index_unit", &[arg::token("byte", "BYTE"), arg::token("bit", "BIT")])
+        .optional()
+        .since("7.0.0");
+const GET: Argument = arg::block("encoding_offset", &[ENCODING, OFFSET]).token("GET");
+const SET: Argument =
+    arg::block("encoding_offset_value", &[ENCODING, OFFSET, arg::integer("value")]).token("SET");
+const INCRBY: Argument =
+    arg::block("encoding_offset_increment", &[ENCODING, OFFSET, arg::integer("increment")])
+        .token("INCRBY");
+const OVERFLOW: Argument = arg::one_of(
+    "wrap_sat_fail",
+    &[arg::token("wrap", "WRAP"), arg::token("sat", "SAT"), arg::token("fail", "FAIL")],
+)
+.token("OVERFLOW")
+.optional();
+const WRITE: Argument =
+    arg::block("write", &[OVERFLOW, arg::one_of("write_operation", &[SET, INCRBY])]);
+const END: Argument = arg::block("end_index", &[arg::integer("end"), UNIT]).optional();
 
 /// `SETBIT key offset value`
 fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

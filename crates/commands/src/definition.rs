@@ -3,12 +3,13 @@
 //!
 //! ```text
 //!  Command::new("getdel", getdel)          its name, and the function below the list
-//!      .arity(2).write().fast()            checked before it runs, shown by COMMAND INFO
+//!      .arity(2).flags("write fast")       checked before it runs, shown by COMMAND INFO
 //!      .key(1, "RW access delete")         where its keys are: for access lists, and to find the shard
 //!      .docs("Returns …", "6.2.0", "O(1)") shown by COMMAND DOCS
 //! ```
 //!
 //! Each family's file begins with its `COMMANDS`, a list of these. [`FAMILIES`](crate::FAMILIES) names all files.
+//! Commands of the same shape, such as `LPUSH` and `RPUSH`, begin with a function below that list.
 
 use std::ops::Deref;
 
@@ -16,7 +17,7 @@ use aryavarth_acl::spec::arg::Argument;
 use aryavarth_acl::spec::flags::{Categories, Flags, KeyFlags};
 use aryavarth_acl::spec::keys::{Begin, FindKey, FindKeys, KeySpec};
 use aryavarth_acl::spec::{Channels, KeyFlagsOf, Spec};
-use aryavarth_data::handles::context::Handler;
+pub(crate) use aryavarth_data::handles::context::Handler;
 
 /// A command of a data type.
 pub type Command = Definition<Handler>;
@@ -89,30 +90,17 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Adds flags by name, as `COMMAND INFO` writes them.
+    /// Adds flags by name, as `COMMAND INFO` writes them. An unknown name does not compile.
+    ///
+    /// | usual flags | the command |
+    /// |---|---|
+    /// | `write` | may change data |
+    /// | `readonly` | reads data and changes none |
+    /// | `denyoom` | may add data, so a full disk or `maxmemory` refuses it |
+    /// | `fast` | runs in constant or logarithmic time |
     pub const fn flags(mut self, names: &str) -> Self {
         self.spec.flags = self.spec.flags.with(Flags::parse(names));
         self
-    }
-
-    /// It may change data.
-    pub const fn write(self) -> Self {
-        self.flags("write")
-    }
-
-    /// It reads data and changes none.
-    pub const fn readonly(self) -> Self {
-        self.flags("readonly")
-    }
-
-    /// It may add data, so it is refused when the disk is full or the data exceeds `maxmemory`.
-    pub const fn denyoom(self) -> Self {
-        self.flags("denyoom")
-    }
-
-    /// It runs in constant or logarithmic time.
-    pub const fn fast(self) -> Self {
-        self.flags("fast")
     }
 
     /// Sets the categories of access lists, in place of those of the family. `@read`, `@write`,

@@ -16,30 +16,27 @@ use super::definition::Command;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd)
         .arity(-2)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW insert")
         .docs(
             "Records items in a HyperLogLog, which estimates how many are distinct",
             "2.8.9",
             "O(N) for N items; a change writes the whole value of about 12 KiB at most",
         )
-        .arguments(&[arg::key("key", 0), arg::string("element").optional().multiple()]),
+        .arguments(&[arg::KEY, arg::string("element").optional().multiple()]),
     Command::new("pfcount", pfcount)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .keys_in(1, -1, 1, "RW access")
         .docs(
             "Estimates how many distinct items some HyperLogLogs have recorded together",
             "2.8.9",
             "O(N) for N keys, each with 16384 registers",
         )
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::new("pfmerge", pfmerge)
         .arity(-2)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW access insert")
         .keys_in(2, -1, 1, "RO access")
         .docs(
@@ -50,16 +47,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::key("destkey", 0), arg::key("sourcekey", 1).multiple()]),
     Command::new("pfdebug", pfdebug)
         .arity(3)
-        .write()
-        .denyoom()
-        .flags("admin")
+        .flags("write denyoom admin")
         .key(2, "RW access")
         .docs(
             "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
             "2.8.9",
             "O(1)",
         )
-        .arguments(&[arg::string("subcommand"), arg::key("key", 0)]),
+        .arguments(&[arg::string("subcommand"), arg::KEY]),
     Command::new("pfselftest", pfselftest).arity(1).flags("admin").docs(
         "Checks the HyperLogLog code against known counts",
         "2.8.9",

@@ -1,10 +1,41 @@
 //! The arguments of a command as `COMMAND DOCS` shows them: a tree.
 //!
 //! ```text
-//!  arg::key("key", 0), arg::one_of("condition", &[arg::token("nx", "NX"), …]).optional()
+//!  arg::KEY, arg::one_of("condition", &[arg::token("nx", "NX"), …]).optional()
 //! ```
 
 use std::fmt;
+
+// Arguments that commands of several types have.
+pub const KEY: Argument = key("key", 0);
+pub const KEYS: Argument = KEY.multiple();
+pub const NUMKEYS: Argument = integer("numkeys");
+pub const SOURCE: Argument = key("source", 0);
+pub const DESTINATION: Argument = key("destination", 1);
+pub const TIMEOUT: Argument = double("timeout");
+pub const COUNT: Argument = integer("count").token("COUNT").optional();
+pub const MATCH: Argument = pattern("pattern").token("MATCH").optional();
+pub const LIMIT: Argument =
+    block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional();
+pub const ORDER: Argument =
+    one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
+pub const NX_OR_XX: Argument =
+    one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional();
+pub const FIELDS_AND_VALUES: Argument =
+    block("field_value", &[string("field"), string("value")]).multiple();
+pub const EX: Argument = integer("seconds").token("EX");
+pub const PX: Argument = integer("milliseconds").token("PX");
+pub const EXAT: Argument = unix_time("unix-time-seconds").token("EXAT");
+pub const PXAT: Argument = unix_time("unix-time-milliseconds").token("PXAT");
+pub const EXPIRY_OR_PERSIST: Argument =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional();
+pub const EXPIRY_OR_KEEPTTL: Argument =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional();
+pub const EXPIRY_CONDITION: Argument = one_of(
+    "condition",
+    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
+)
+.optional();
 
 /// An argument of a command.
 #[derive(Clone, Copy, Debug)]

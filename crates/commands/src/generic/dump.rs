@@ -13,7 +13,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("dump", dump)
         .arity(2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -21,11 +21,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.6.0",
             "O(N) for a value of N bytes",
         )
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("restore", restore)
         .arity(-4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .categories("keyspace dangerous")
         .key(1, "OW update")
         .docs(
@@ -34,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N*log N) for N elements; O(N) for a string of N bytes",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::integer("ttl"),
             arg::string("serialized-value"),
             arg::token("replace", "REPLACE").optional().since("3.0.0"),

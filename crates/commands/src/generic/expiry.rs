@@ -4,141 +4,69 @@
 //! value, but the store does not write a long value again.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::time_to_live::{self, Base, Condition, Expiry, Now, Unit};
 
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("expire", expire)
-        .arity(-3)
-        .write()
-        .fast()
-        .key(1, "RW update")
+    setting_expiry("expire", expire)
         .docs("Lets a key expire after some seconds", "1.0.0", "O(1)")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("seconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional()
-            .since("7.0.0"),
-        ]),
-    Command::new("pexpire", pexpire)
-        .arity(-3)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::integer("seconds"), CONDITION]),
+    setting_expiry("pexpire", pexpire)
         .docs("Lets a key expire after some milliseconds", "2.6.0", "O(1)")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("milliseconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional()
-            .since("7.0.0"),
-        ]),
-    Command::new("expireat", expireat)
-        .arity(-3)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), CONDITION]),
+    setting_expiry("expireat", expireat)
         .docs("Gives a key a deadline, in seconds since 1970", "1.2.0", "O(1)")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::unix_time("unix-time-seconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional()
-            .since("7.0.0"),
-        ]),
-    Command::new("pexpireat", pexpireat)
-        .arity(-3)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), CONDITION]),
+    setting_expiry("pexpireat", pexpireat)
         .docs("Gives a key a deadline, in milliseconds since 1970", "2.6.0", "O(1)")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::unix_time("unix-time-milliseconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional()
-            .since("7.0.0"),
-        ]),
-    Command::new("ttl", ttl)
-        .unused()
-        .arity(2)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output"])
-        .docs("Counts the seconds until a key expires", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("pttl", pttl)
-        .unused()
-        .arity(2)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output"])
-        .docs("Counts the milliseconds until a key expires", "2.6.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("expiretime", expiretime)
-        .unused()
-        .arity(2)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .docs("Reads the deadline of a key, in seconds since 1970", "7.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("pexpiretime", pexpiretime)
-        .unused()
-        .arity(2)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .docs("Reads the deadline of a key, in milliseconds since 1970", "7.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-milliseconds"), CONDITION]),
+    reading_expiry("ttl", ttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the seconds until a key expires",
+        "1.0.0",
+        "O(1)",
+    ),
+    reading_expiry("pttl", pttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the milliseconds until a key expires",
+        "2.6.0",
+        "O(1)",
+    ),
+    reading_expiry("expiretime", expiretime).docs(
+        "Reads the deadline of a key, in seconds since 1970",
+        "7.0.0",
+        "O(1)",
+    ),
+    reading_expiry("pexpiretime", pexpiretime).docs(
+        "Reads the deadline of a key, in milliseconds since 1970",
+        "7.0.0",
+        "O(1)",
+    ),
     Command::new("persist", persist)
         .arity(2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update")
         .docs("Clears the deadline of a key", "2.2.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
 ];
+
+const fn setting_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-3).flags("write fast").key(1, "RW update")
+}
+
+const fn reading_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .unused()
+        .arity(2)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .arguments(&[arg::KEY])
+}
+
+const CONDITION: Argument = arg::EXPIRY_CONDITION.since("7.0.0");
 
 /// `EXPIRE key seconds [NX|XX|GT|LT …]`
 fn expire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

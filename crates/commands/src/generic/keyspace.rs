@@ -12,7 +12,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("del", del)
         .arity(-2)
-        .write()
+        .flags("write")
         .keys_in(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
@@ -20,11 +20,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(1) per key of any size; its space is freed in the background",
         )
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::new("unlink", del)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .keys_in(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
@@ -32,24 +31,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             "4.0.0",
             "O(1) per key of any size; its space is freed in the background",
         )
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::new("exists", exists)
         .unused()
         .arity(-2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .keys_in(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs("Counts how many of the named keys exist", "1.0.0", "O(N) for N keys")
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::new("type", kind)
         .unused()
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Names the data type of a key", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
 ];
 
 /// `DEL key [key …]`, `UNLINK key [key …]`: nothing here takes long to free, so they are the same.

@@ -7,14 +7,13 @@ use aryavarth_data::eviction::Kept;
 use aryavarth_resp::{Args, Reply};
 
 use super::keyspace::exists;
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("touch", exists)
         .arity(-2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .keys_in(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
@@ -22,7 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "3.2.1",
             "O(N) for N keys",
         )
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::container("object", SUBCOMMANDS).docs(
         "Shows the encoding and the use of a key",
         "2.2.3",
@@ -31,47 +30,41 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("object|encoding", encoding)
-        .unused()
-        .arity(3)
-        .readonly()
-        .key(2, "RO")
-        .tips(&["nondeterministic_output"])
-        .docs("Names the encoding that Redis would choose for the value", "2.2.3", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("object|freq", freq)
-        .unused()
-        .arity(3)
-        .readonly()
-        .key(2, "RO")
-        .tips(&["nondeterministic_output"])
-        .docs("Reads the counter of uses that an LFU policy keeps for a key", "4.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
+    inspecting("object|encoding", encoding).docs(
+        "Names the encoding that Redis would choose for the value",
+        "2.2.3",
+        "O(1)",
+    ),
+    inspecting("object|freq", freq).docs(
+        "Reads the counter of uses that an LFU policy keeps for a key",
+        "4.0.0",
+        "O(1)",
+    ),
     Command::new("object|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),
-    Command::new("object|idletime", idle_time)
-        .unused()
-        .arity(3)
-        .readonly()
-        .key(2, "RO")
-        .tips(&["nondeterministic_output"])
-        .docs(
-            "Estimates the seconds since a key was used; 0 without an LRU policy",
-            "2.2.3",
-            "O(1)",
-        )
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("object|refcount", ref_count)
-        .unused()
-        .arity(3)
-        .readonly()
-        .key(2, "RO")
-        .tips(&["nondeterministic_output"])
-        .docs("Replies 1 if the key exists, as keys share no values", "2.2.3", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
+    inspecting("object|idletime", idle_time).docs(
+        "Estimates the seconds since a key was used; 0 without an LRU policy",
+        "2.2.3",
+        "O(1)",
+    ),
+    inspecting("object|refcount", ref_count).docs(
+        "Replies 1 if the key exists, as keys share no values",
+        "2.2.3",
+        "O(1)",
+    ),
 ];
+
+const fn inspecting(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .unused()
+        .arity(3)
+        .flags("readonly")
+        .key(2, "RO")
+        .tips(&["nondeterministic_output"])
+        .arguments(&[arg::KEY])
+}
 
 /// `OBJECT ENCODING key`: the encoding that Redis would choose for a new value, for clients and
 /// tools that ask. All values are stored alike here.

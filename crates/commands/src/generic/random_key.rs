@@ -9,7 +9,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
     .arity(1)
-    .readonly()
+    .flags("readonly")
     .about_all_keys()
     .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
     .docs(

@@ -13,7 +13,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("rename", rename)
         .arity(3)
-        .write()
+        .flags("write")
         .key(1, "RW access delete")
         .key(2, "OW update")
         .docs(
@@ -21,11 +21,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "Rewrites one record; the elements of a large value only if their slot changes",
         )
-        .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
+        .arguments(&[arg::KEY, arg::key("newkey", 1)]),
     Command::new("renamenx", rename_nx)
         .arity(3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .key(2, "OW insert")
         .docs(
@@ -33,22 +32,20 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "Rewrites one record; the elements of a large value only if their slot changes",
         )
-        .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
+        .arguments(&[arg::KEY, arg::key("newkey", 1)]),
     Command::new("move", move_key)
         .arity(3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access update")
         .docs(
             "Transfers a key to a database that lacks it",
             "1.0.0",
             "Rewrites one record, but not the elements of a large value",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("db")]),
+        .arguments(&[arg::KEY, arg::integer("db")]),
     Command::new("copy", copy)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RO access")
         .key(2, "OW update")
         .hits()
@@ -58,8 +55,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for a value of N bytes",
         )
         .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
+            arg::SOURCE,
+            arg::DESTINATION,
             arg::integer("destination-db").token("DB").optional(),
             arg::token("replace", "REPLACE").optional(),
         ]),

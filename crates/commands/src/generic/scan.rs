@@ -24,7 +24,7 @@ use crate::element_scan::parse_cursor;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("keys", keys)
         .arity(2)
-        .readonly()
+        .flags("readonly")
         .categories("keyspace dangerous")
         .about_all_keys()
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
@@ -36,14 +36,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::pattern("pattern")]),
     Command::new("scan", scan)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .about_all_keys()
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .docs("Lists the next page of keys, from a cursor", "2.8.0", "O(N) for a COUNT of N")
         .arguments(&[
             arg::integer("cursor"),
-            arg::pattern("pattern").token("MATCH").optional(),
-            arg::integer("count").token("COUNT").optional(),
+            arg::MATCH,
+            arg::COUNT,
             arg::string("type").token("TYPE").optional().since("6.0.0"),
             arg::token("strict", "STRICT").optional(),
         ]),

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::batch_limits::TOO_MUCH;
@@ -25,8 +25,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sort", sort)
         .arity(-2)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RO access")
         .key_found_by(|_| None, "RO access")
         .key_found_by(target, "OW update")
@@ -37,20 +36,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N*log N) for N elements, and a lookup for each element and pattern",
         )
         .arguments(&[
-            arg::key("key", 0),
-            arg::key_pattern("pattern", 1).token("BY").optional(),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
-            arg::key_pattern("pattern", 1).token("GET").optional().multiple().repeat_token(),
-            arg::one_of("order", &[arg::token("asc", "ASC"), arg::token("desc", "DESC")])
-                .optional(),
-            arg::token("sorting", "ALPHA").optional(),
+            arg::KEY,
+            BY,
+            arg::LIMIT,
+            GET,
+            arg::ORDER,
+            ALPHA,
             arg::key("destination", 2).token("STORE").optional(),
         ]),
     Command::new("sort_ro", sort)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .key_found_by(|_| None, "RO access")
         .docs(
@@ -58,18 +54,13 @@ pub(crate) const COMMANDS: &[Command] = &[
             "7.0.0",
             "O(N*log N) for N elements, and a lookup for each element and pattern",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::key_pattern("pattern", 1).token("BY").optional(),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
-            arg::key_pattern("pattern", 1).token("GET").optional().multiple().repeat_token(),
-            arg::one_of("order", &[arg::token("asc", "ASC"), arg::token("desc", "DESC")])
-                .optional(),
-            arg::token("sorting", "ALPHA").optional(),
-        ]),
+        .arguments(&[arg::KEY, BY, arg::LIMIT, GET, arg::ORDER, ALPHA]),
 ];
+
+const BY: Argument = arg::key_pattern("pattern", 1).token("BY").optional();
+const GET: Argument =
+    arg::key_pattern("pattern", 1).token("GET").optional().multiple().repeat_token();
+const ALPHA: Argument = arg::token("sorting", "ALPHA").optional();
 
 /// The number of the key that `SORT` stores its result in. The last `STORE` counts.
 fn target(args: &dyn Arguments) -> Option<usize> {

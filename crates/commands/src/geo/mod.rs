@@ -23,8 +23,17 @@ const UNIT: Argument = arg::one_of(
     "unit",
     &[arg::token("m", "M"), arg::token("km", "KM"), arg::token("ft", "FT"), arg::token("mi", "MI")],
 );
-const ORDER: Argument =
-    arg::one_of("order", &[arg::token("asc", "ASC"), arg::token("desc", "DESC")]).optional();
+
+const LONGITUDE: Argument = arg::double("longitude");
+const LATITUDE: Argument = arg::double("latitude");
+const WITHCOORD: Argument = arg::token("withcoord", "WITHCOORD").optional();
+const WITHDIST: Argument = arg::token("withdist", "WITHDIST").optional();
+const WITHHASH: Argument = arg::token("withhash", "WITHHASH").optional();
+const COUNT: Argument = arg::block(
+    "count",
+    &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
+)
+.optional();
 
 const UNKNOWN_MEMBER: CommandError =
     CommandError::text("ERR could not decode requested zset member");

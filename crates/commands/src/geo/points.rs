@@ -8,7 +8,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::geo::{Point, Unit};
 use aryavarth_values::sorted_set::{Condition, Presence};
 
-use super::{UNIT, parse_point, parse_unit, show_distance, show_point};
+use super::{LATITUDE, LONGITUDE, UNIT, parse_point, parse_unit, show_distance, show_point};
 use crate::definition::Command;
 use crate::keywords::leading_flags;
 use crate::sorted_set::{Answer, put};
@@ -16,8 +16,7 @@ use crate::sorted_set::{Answer, put};
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("geoadd", geoadd)
         .arity(-5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW update")
         .docs(
             "Writes named points on the earth into a sorted set",
@@ -25,52 +24,42 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per point, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
-            arg::one_of("condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
-                .optional()
-                .since("6.2.0"),
+            arg::KEY,
+            arg::NX_OR_XX.since("6.2.0"),
             arg::token("change", "CH").optional().since("6.2.0"),
-            arg::block(
-                "longitude_latitude_member",
-                &[arg::double("longitude"), arg::double("latitude"), arg::string("member")],
-            )
-            .multiple(),
+            arg::block("longitude_latitude_member", &[LONGITUDE, LATITUDE, arg::string("member")])
+                .multiple(),
         ]),
     Command::new("geodist", geodist)
         .arity(-4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Measures how far two stored points are apart",
             "3.2.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("member1"),
-            arg::string("member2"),
-            UNIT.optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::string("member1"), arg::string("member2"), UNIT.optional()]),
     Command::new("geohash", geohash)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Encodes stored points as geohashes of 11 characters",
             "3.2.0",
             "O(log N) per point, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("geopos", geopos)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Reads the coordinates of stored points",
             "3.2.0",
             "O(log N) per point, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
 ];
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`

@@ -1,20 +1,19 @@
 //! `GEORADIUS` and `GEORADIUSBYMEMBER`, which newer commands replace.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::sorted_set::Points;
 use aryavarth_resp::{Args, Arguments, Reply};
 
 use super::query::{Query, Stored, Taker, target};
-use super::{ORDER, UNIT};
+use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("georadius", georadius)
         .arity(-6)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RO access")
         .key_after(("STORE", 6), |args| stored_in(args, 6, Stored::Points), "OW update")
         .key_after(("STOREDIST", 6), |args| stored_in(args, 6, Stored::Distances), "OW update")
@@ -26,29 +25,22 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .deprecated("6.2.0", "`GEOSEARCH ... BYRADIUS`, or `GEOSEARCHSTORE`")
         .arguments(&[
-            arg::key("key", 0),
-            arg::double("longitude"),
-            arg::double("latitude"),
+            arg::KEY,
+            LONGITUDE,
+            LATITUDE,
             arg::double("radius"),
             UNIT,
-            arg::token("withcoord", "WITHCOORD").optional(),
-            arg::token("withdist", "WITHDIST").optional(),
-            arg::token("withhash", "WITHHASH").optional(),
-            arg::block(
-                "count",
-                &[
-                    arg::integer("count").token("COUNT"),
-                    arg::token("any", "ANY").optional().since("6.2.0"),
-                ],
-            )
-            .optional(),
-            ORDER,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT_WITH_LATER_ANY,
+            arg::ORDER,
             arg::key("key", 1).token("STORE").optional(),
             arg::key("key", 2).token("STOREDIST").optional(),
         ]),
     Command::new("georadius_ro", georadius_ro)
         .arity(-6)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Finds the points in a circle around coordinates",
@@ -57,28 +49,20 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .deprecated("6.2.0", "`GEOSEARCH ... BYRADIUS`")
         .arguments(&[
-            arg::key("key", 0),
-            arg::double("longitude"),
-            arg::double("latitude"),
+            arg::KEY,
+            LONGITUDE,
+            LATITUDE,
             arg::double("radius"),
             UNIT,
-            arg::token("withcoord", "WITHCOORD").optional(),
-            arg::token("withdist", "WITHDIST").optional(),
-            arg::token("withhash", "WITHHASH").optional(),
-            arg::block(
-                "count",
-                &[
-                    arg::integer("count").token("COUNT"),
-                    arg::token("any", "ANY").optional().since("6.2.0"),
-                ],
-            )
-            .optional(),
-            ORDER,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT_WITH_LATER_ANY,
+            arg::ORDER,
         ]),
     Command::new("georadiusbymember", georadiusbymember)
         .arity(-5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RO access")
         .key_after(("STORE", 5), |args| stored_in(args, 5, Stored::Points), "OW update")
         .key_after(("STOREDIST", 5), |args| stored_in(args, 5, Stored::Distances), "OW update")
@@ -90,25 +74,21 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .deprecated("6.2.0", "`GEOSEARCH ... FROMMEMBER ... BYRADIUS`, or `GEOSEARCHSTORE`")
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("member"),
             arg::double("radius"),
             UNIT,
-            arg::token("withcoord", "WITHCOORD").optional(),
-            arg::token("withdist", "WITHDIST").optional(),
-            arg::token("withhash", "WITHHASH").optional(),
-            arg::block(
-                "count",
-                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
-            )
-            .optional(),
-            ORDER,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT,
+            arg::ORDER,
             arg::key("key", 1).token("STORE").optional(),
             arg::key("key", 2).token("STOREDIST").optional(),
         ]),
     Command::new("georadiusbymember_ro", georadiusbymember_ro)
         .arity(-5)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Finds the points in a circle around a member",
@@ -117,21 +97,23 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .deprecated("6.2.0", "`GEOSEARCH ... FROMMEMBER ... BYRADIUS`")
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("member"),
             arg::double("radius"),
             UNIT,
-            arg::token("withcoord", "WITHCOORD").optional(),
-            arg::token("withdist", "WITHDIST").optional(),
-            arg::token("withhash", "WITHHASH").optional(),
-            arg::block(
-                "count",
-                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
-            )
-            .optional(),
-            ORDER,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT,
+            arg::ORDER,
         ]),
 ];
+
+const COUNT_WITH_LATER_ANY: Argument = arg::block(
+    "count",
+    &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional().since("6.2.0")],
+)
+.optional();
 
 /// The number of the key that the result is stored in, if the option for these scores counts.
 fn stored_in(args: &dyn Arguments, from: usize, scores: Stored) -> Option<usize> {

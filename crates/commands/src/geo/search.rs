@@ -1,62 +1,29 @@
 //! `GEOSEARCH` and `GEOSEARCHSTORE`.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::sorted_set::Points;
 use aryavarth_resp::{Args, Reply};
 
 use super::query::{Query, Taker};
-use super::{ORDER, UNIT};
+use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("geosearch", geosearch)
         .arity(-7)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Finds the points in a circle or a rectangle",
             "6.2.0",
             "O(M*log M) for M points in up to nine grid cells around the area",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::one_of(
-                "from",
-                &[
-                    arg::string("member").token("FROMMEMBER"),
-                    arg::block(
-                        "longitude_latitude",
-                        &[arg::double("longitude"), arg::double("latitude")],
-                    )
-                    .token("FROMLONLAT"),
-                ],
-            ),
-            arg::one_of(
-                "by",
-                &[
-                    arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
-                    arg::block(
-                        "box",
-                        &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT],
-                    ),
-                ],
-            ),
-            ORDER,
-            arg::block(
-                "count",
-                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
-            )
-            .optional(),
-            arg::token("withcoord", "WITHCOORD").optional(),
-            arg::token("withdist", "WITHDIST").optional(),
-            arg::token("withhash", "WITHHASH").optional(),
-        ]),
+        .arguments(&[arg::KEY, FROM, BY, arg::ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
     Command::new("geosearchstore", geosearchstore)
         .arity(-8)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "OW update")
         .key(2, "RO access")
         .hits()
@@ -68,36 +35,28 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[
             arg::key("destination", 0),
             arg::key("source", 1),
-            arg::one_of(
-                "from",
-                &[
-                    arg::string("member").token("FROMMEMBER"),
-                    arg::block(
-                        "longitude_latitude",
-                        &[arg::double("longitude"), arg::double("latitude")],
-                    )
-                    .token("FROMLONLAT"),
-                ],
-            ),
-            arg::one_of(
-                "by",
-                &[
-                    arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
-                    arg::block(
-                        "box",
-                        &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT],
-                    ),
-                ],
-            ),
-            ORDER,
-            arg::block(
-                "count",
-                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
-            )
-            .optional(),
+            FROM,
+            BY,
+            arg::ORDER,
+            COUNT,
             arg::token("storedist", "STOREDIST").optional(),
         ]),
 ];
+
+const FROM: Argument = arg::one_of(
+    "from",
+    &[
+        arg::string("member").token("FROMMEMBER"),
+        arg::block("longitude_latitude", &[LONGITUDE, LATITUDE]).token("FROMLONLAT"),
+    ],
+);
+const BY: Argument = arg::one_of(
+    "by",
+    &[
+        arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
+        arg::block("box", &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT]),
+    ],
+);
 
 /// The points at `key`, among them the member that `FROMMEMBER` names.
 fn open(

@@ -11,195 +11,89 @@ use aryavarth_data::handles::hash::NamedFields;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::time_to_live::{self, Base, Condition, Now, Unit};
 
-use super::after_type;
 use super::fields::{
     NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options, parse_deadline, parse_names,
 };
-use crate::definition::Command;
+use super::{FIELDS, after_type};
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("hexpire", hexpire)
-        .arity(-6)
-        .write()
-        .fast()
-        .key(1, "RW update")
+    setting_expiry("hexpire", hexpire)
         .docs(
             "Lets hash fields expire after some seconds",
             "7.4.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("seconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional(),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hpexpire", hpexpire)
-        .arity(-6)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::integer("seconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hpexpire", hpexpire)
         .docs(
             "Lets hash fields expire after some milliseconds",
             "7.4.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("milliseconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional(),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hexpireat", hexpireat)
-        .arity(-6)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hexpireat", hexpireat)
         .docs(
             "Gives hash fields a deadline, in seconds since 1970",
             "7.4.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::unix_time("unix-time-seconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional(),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hpexpireat", hpexpireat)
-        .arity(-6)
-        .write()
-        .fast()
-        .key(1, "RW update")
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hpexpireat", hpexpireat)
         .docs(
             "Gives hash fields a deadline, in milliseconds since 1970",
             "7.4.0",
             "O(log N) per field, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::unix_time("unix-time-milliseconds"),
-            arg::one_of(
-                "condition",
-                &[
-                    arg::token("nx", "NX"),
-                    arg::token("xx", "XX"),
-                    arg::token("gt", "GT"),
-                    arg::token("lt", "LT"),
-                ],
-            )
-            .optional(),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
+            arg::EXPIRY_CONDITION,
+            FIELDS,
         ]),
     Command::new("hpersist", hpersist)
         .arity(-5)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update")
         .docs(
             "Clears the deadlines of hash fields",
             "7.4.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("httl", httl)
-        .arity(-5)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output"])
-        .docs(
-            "Counts the seconds until hash fields expire",
-            "7.4.0",
-            "O(log N) per field, with N stored elements",
-        )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hpttl", hpttl)
-        .arity(-5)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output"])
-        .docs(
-            "Counts the milliseconds until hash fields expire",
-            "7.4.0",
-            "O(log N) per field, with N stored elements",
-        )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hexpiretime", hexpiretime)
-        .arity(-5)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .docs(
-            "Reads the deadlines of hash fields, in seconds since 1970",
-            "7.4.0",
-            "O(log N) per field, with N stored elements",
-        )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
-    Command::new("hpexpiretime", hpexpiretime)
-        .arity(-5)
-        .readonly()
-        .fast()
-        .key(1, "RO access")
-        .docs(
-            "Reads the deadlines of hash fields, in milliseconds since 1970",
-            "7.4.0",
-            "O(log N) per field, with N stored elements",
-        )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
+        .arguments(&[arg::KEY, FIELDS]),
+    reading_expiry("httl", httl).tips(&["nondeterministic_output"]).docs(
+        "Counts the seconds until hash fields expire",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hpttl", hpttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the milliseconds until hash fields expire",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hexpiretime", hexpiretime).docs(
+        "Reads the deadlines of hash fields, in seconds since 1970",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hpexpiretime", hpexpiretime).docs(
+        "Reads the deadlines of hash fields, in milliseconds since 1970",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
 ];
+
+const fn setting_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-6).flags("write fast").key(1, "RW update")
+}
+
+const fn reading_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(-5)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .arguments(&[arg::KEY, FIELDS])
+}
 
 /// The reply for a field that does not exist.
 const NO_FIELD: i64 = -2;

@@ -26,8 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMA
 const SUBCOMMANDS: &[Command] = &[
     Command::new("himport|prepare", prepare)
         .arity(-4)
-        .denyoom()
-        .flags("noscript")
+        .flags("denyoom noscript")
         .same_everywhere()
         .tips(&["request_policy:all_shards"])
         .docs(
@@ -38,16 +37,10 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(&[arg::string("fieldset-name"), arg::string("field").multiple()]),
     Command::new("himport|set", set)
         .arity(-5)
-        .write()
-        .denyoom()
-        .flags("noscript")
+        .flags("write denyoom noscript")
         .key(2, "OW update")
         .docs("Creates a hash from the values for prepared fields", "8.10.0", "O(N) for N fields")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("fieldset-name"),
-            arg::string("value").multiple(),
-        ]),
+        .arguments(&[arg::KEY, arg::string("fieldset-name"), arg::string("value").multiple()]),
     Command::new("himport|discard", discard)
         .arity(3)
         .flags("noscript")

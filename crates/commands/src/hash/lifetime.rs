@@ -9,42 +9,24 @@ use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::integer;
 use aryavarth_values::time_to_live::parse_unit;
 
-use super::after_type;
 use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names};
+use super::{FIELDS, after_type};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hgetex", hgetex)
         .arity(-5)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access update")
         .docs(
             "Reads hash fields, and can set or clear their deadlines",
             "8.0.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::one_of(
-                "expiration",
-                &[
-                    arg::integer("seconds").token("EX"),
-                    arg::integer("milliseconds").token("PX"),
-                    arg::unix_time("unix-time-seconds").token("EXAT"),
-                    arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                    arg::token("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
+        .arguments(&[arg::KEY, arg::EXPIRY_OR_PERSIST, FIELDS]),
     Command::new("hsetex", hsetex)
         .arity(-6)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .docs(
             "Writes hash fields with a common condition and deadline",
@@ -52,22 +34,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per field, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::one_of("key-condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
                 .optional(),
             arg::one_of("condition", &[arg::token("fnx", "FNX"), arg::token("fxx", "FXX")])
                 .optional(),
-            arg::one_of(
-                "expiration",
-                &[
-                    arg::integer("seconds").token("EX"),
-                    arg::integer("milliseconds").token("PX"),
-                    arg::unix_time("unix-time-seconds").token("EXAT"),
-                    arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                    arg::token("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
+            arg::EXPIRY_OR_KEEPTTL,
             arg::block(
                 "fields",
                 &[
@@ -79,19 +51,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("hgetdel", hgetdel)
         .arity(-5)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Reads hash fields and removes them in one step",
             "8.0.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
-                .token("FIELDS"),
-        ]),
+        .arguments(&[arg::KEY, FIELDS]),
 ];
 
 /// The new deadline of fields.

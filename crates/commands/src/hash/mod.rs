@@ -18,8 +18,13 @@ pub(super) mod lifetime;
 pub(super) mod read;
 pub(super) mod write;
 
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::CommandError;
+
+const FIELDS: Argument =
+    arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
+        .token("FIELDS");
 
 /// Returns parsed arguments. As in Redis, `WRONGTYPE` precedes their error.
 fn after_type<T>(

@@ -9,77 +9,66 @@ use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_values::hash::{Field, Fields};
 use aryavarth_values::picks;
 
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 use crate::element_scan::{ElementScan, Scanned, show_page};
 use crate::random_elements::Wanted;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hget", hget)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .element(2)
         .docs("Reads one field of a hash", "2.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("field")]),
+        .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hmget", hmget)
         .arity(-3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Reads the named fields of a hash",
             "2.0.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
+        .arguments(&[arg::KEY, arg::string("field").multiple()]),
     Command::new("hexists", hexists)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .element(2)
         .docs("Checks that a hash has a field", "2.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("field")]),
+        .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hstrlen", hstrlen)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .element(2)
         .docs("Counts the bytes in a hash field", "3.2.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("field")]),
+        .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hlen", hlen)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Counts the fields of a hash", "2.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("hgetall", hgetall)
-        .arity(2)
-        .readonly()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs("Reads a whole hash, as names and values", "2.0.0", "O(N) for N fields")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("hkeys", hkeys)
-        .arity(2)
-        .readonly()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs("Lists the field names of a hash", "2.0.0", "O(N) for N fields")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("hvals", hvals)
-        .arity(2)
-        .readonly()
-        .key(1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs("Lists the values of a hash, without their names", "2.0.0", "O(N) for N fields")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
+    reading_all("hgetall", hgetall).docs(
+        "Reads a whole hash, as names and values",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
+    reading_all("hkeys", hkeys).docs(
+        "Lists the field names of a hash",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
+    reading_all("hvals", hvals).docs(
+        "Lists the values of a hash, without their names",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
     Command::new("hrandfield", hrandfield)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -88,7 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per drawn field, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::block(
                 "options",
                 &[arg::integer("count"), arg::token("withvalues", "WITHVALUES").optional()],
@@ -97,7 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("hscan", hscan)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -106,13 +95,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N + M) for a page of M, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::integer("cursor"),
-            arg::pattern("pattern").token("MATCH").optional(),
-            arg::integer("count").token("COUNT").optional(),
+            arg::MATCH,
+            arg::COUNT,
             arg::token("novalues", "NOVALUES").optional(),
         ]),
 ];
+
+const fn reading_all(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .arguments(&[arg::KEY])
+}
 
 /// `HGET key field`
 fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -13,9 +13,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hset", hset)
         .arity(-4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .element(2)
         .docs(
@@ -23,15 +21,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
-        ]),
+        .arguments(&[arg::KEY, arg::FIELDS_AND_VALUES]),
     Command::new("hmset", hmset)
         .arity(-4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .docs(
             "Works as HSET, but replies OK",
@@ -39,23 +32,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per field, with N stored elements",
         )
         .deprecated("4.0.0", "`HSET`")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
-        ]),
+        .arguments(&[arg::KEY, arg::FIELDS_AND_VALUES]),
     Command::new("hsetnx", hsetnx)
         .arity(4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW insert")
         .element(2)
         .docs("Writes a hash field, unless it exists", "2.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("field"), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::string("field"), arg::string("value")]),
     Command::new("hdel", hdel)
         .arity(-3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .element(2)
         .docs(
@@ -63,12 +50,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(log N) per field, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
+        .arguments(&[arg::KEY, arg::string("field").multiple()]),
     Command::new("hincrby", hincrby)
         .arity(4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW access update")
         .element(2)
         .docs(
@@ -76,12 +61,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("field"), arg::integer("increment")]),
+        .arguments(&[arg::KEY, arg::string("field"), arg::integer("increment")]),
     Command::new("hincrbyfloat", hincrbyfloat)
         .arity(4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW access update")
         .element(2)
         .docs(
@@ -89,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.6.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("field"), arg::double("increment")]),
+        .arguments(&[arg::KEY, arg::string("field"), arg::double("increment")]),
 ];
 
 /// `HSET key field value [field value …]`

@@ -8,134 +8,101 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::list::End;
 
 use crate::counts::parse_pop_count;
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 use crate::keywords::one_of;
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("lpush", lpush)
-        .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW insert")
-        .docs(
-            "Adds items at the left end of a list",
-            "1.0.0",
-            "O(log N) per item, with N stored elements",
-        )
-        .arguments(PUSH_ARGUMENTS),
-    Command::new("rpush", rpush)
-        .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW insert")
-        .docs(
-            "Adds items at the right end of a list",
-            "1.0.0",
-            "O(log N) per item, with N stored elements",
-        )
-        .arguments(PUSH_ARGUMENTS),
-    Command::new("lpushx", lpushx)
-        .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW insert")
-        .docs(
-            "Works as LPUSH, but creates no list",
-            "2.2.0",
-            "O(log N) per item, with N stored elements",
-        )
-        .arguments(PUSH_ARGUMENTS),
-    Command::new("rpushx", rpushx)
-        .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW insert")
-        .docs(
-            "Works as RPUSH, but creates no list",
-            "2.2.0",
-            "O(log N) per item, with N stored elements",
-        )
-        .arguments(PUSH_ARGUMENTS),
+    pushing("lpush", lpush).docs(
+        "Adds items at the left end of a list",
+        "1.0.0",
+        "O(log N) per item, with N stored elements",
+    ),
+    pushing("rpush", rpush).docs(
+        "Adds items at the right end of a list",
+        "1.0.0",
+        "O(log N) per item, with N stored elements",
+    ),
+    pushing("lpushx", lpushx).docs(
+        "Works as LPUSH, but creates no list",
+        "2.2.0",
+        "O(log N) per item, with N stored elements",
+    ),
+    pushing("rpushx", rpushx).docs(
+        "Works as RPUSH, but creates no list",
+        "2.2.0",
+        "O(log N) per item, with N stored elements",
+    ),
     Command::new("lpop", lpop)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Takes items from the left end of a list",
             "1.0.0",
             "O(log N) per item, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("6.2.0")]),
     Command::new("rpop", rpop)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Takes items from the right end of a list",
             "1.0.0",
             "O(log N) per item, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("6.2.0")]),
     Command::new("llen", llen)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Counts the items of a list", "1.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("lrange", lrange)
         .arity(4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Reads the items of a list between two indexes",
             "1.0.0",
             "O(log N + M) for M items, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("stop")]),
     Command::new("lindex", lindex)
         .arity(3)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs("Reads the item at an index of a list", "1.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::integer("index")]),
+        .arguments(&[arg::KEY, arg::integer("index")]),
     Command::new("lset", lset)
         .arity(4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW update")
         .docs("Replaces the item at an index of a list", "1.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::integer("index"), arg::string("element")]),
+        .arguments(&[arg::KEY, arg::integer("index"), arg::string("element")]),
     Command::new("lrem", lrem)
         .arity(4)
-        .write()
+        .flags("write")
         .key(1, "RW delete")
         .docs(
             "Deletes some or all occurrences of an item from a list",
             "1.0.0",
             "O(N) for N items up to the last match that it needs",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count"), arg::string("element")]),
+        .arguments(&[arg::KEY, arg::integer("count"), arg::string("element")]),
     Command::new("ltrim", ltrim)
         .arity(4)
-        .write()
+        .flags("write")
         .key(1, "RW delete")
         .docs(
             "Keeps only the items of a list between two indexes",
             "1.0.0",
             "O(log N) per removed item, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("stop")]),
     Command::new("linsert", linsert)
         .arity(5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW insert")
         .docs(
             "Puts an item next to the first occurrence of a pivot in a list",
@@ -143,14 +110,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N items up to the pivot; rewrites the list if no position is free there",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::one_of("where", &[arg::token("before", "BEFORE"), arg::token("after", "AFTER")]),
             arg::string("pivot"),
             arg::string("element"),
         ]),
 ];
 
-const PUSH_ARGUMENTS: &[arg::Argument] = &[arg::key("key", 0), arg::string("element").multiple()];
+const fn pushing(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(-3)
+        .flags("write denyoom fast")
+        .key(1, "RW insert")
+        .arguments(PUSH_ARGUMENTS)
+}
+
+const PUSH_ARGUMENTS: &[arg::Argument] = &[arg::KEY, arg::string("element").multiple()];
 
 /// `LPUSH key element [element …]`
 fn lpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

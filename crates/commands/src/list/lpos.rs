@@ -11,7 +11,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("lpos", lpos)
     .arity(-3)
-    .readonly()
+    .flags("readonly")
     .key(1, "RO access")
     .docs(
         "Finds the indexes at which a list has an item",
@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lpos", lpos)
         "O(N) for N items up to the last match that it needs",
     )
     .arguments(&[
-        arg::key("key", 0),
+        arg::KEY,
         arg::string("element"),
         arg::integer("rank").token("RANK").optional(),
         arg::integer("num-matches").token("COUNT").optional(),

@@ -1,7 +1,7 @@
 //! Lists as queues: commands that move items to another list, pop from the first of several lists,
 //! or wait until there are items.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::list::{Amount, Order, Transfer};
@@ -10,166 +10,125 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::list::End;
 
 use crate::counts::{Pops, parse_positive};
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 use crate::keywords::one_of;
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("lmove", lmove)
+    moving("lmove", lmove)
         .arity(5)
-        .write()
-        .denyoom()
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Moves one item from an end of a list to an end of another",
             "6.2.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("wherefrom", ENDS),
-            arg::one_of("whereto", ENDS),
-        ]),
-    Command::new("lmovem", lmovem)
+        .arguments(&[arg::SOURCE, arg::DESTINATION, FROM, TO]),
+    moving("lmovem", lmovem)
         .arity(-5)
-        .write()
-        .denyoom()
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Moves several items from an end of a list to an end of another",
             "8.10.0",
             "O(log N) per moved item, with N stored elements",
         )
         .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("wherefrom", ENDS),
-            arg::one_of("whereto", ENDS),
+            arg::SOURCE,
+            arg::DESTINATION,
+            FROM,
+            TO,
             arg::block("how-many", HOW_MANY).optional(),
         ]),
-    Command::new("rpoplpush", rpoplpush)
+    moving("rpoplpush", rpoplpush)
         .arity(3)
-        .write()
-        .denyoom()
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Moves the right item of a list to the left end of another",
             "1.2.0",
             "O(log N) with N stored elements",
         )
         .deprecated("6.2.0", "`LMOVE ... RIGHT LEFT`")
-        .arguments(&[arg::key("source", 0), arg::key("destination", 1)]),
+        .arguments(&[arg::SOURCE, arg::DESTINATION]),
     Command::new("lmpop", lmpop)
         .arity(-4)
-        .write()
+        .flags("write")
         .counted_keys(1, 1, "RW access delete")
         .docs(
             "Takes items from the first of several lists that has any",
             "7.0.0",
             "O(log N) per key and item, with N stored elements",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::one_of("where", ENDS),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::NUMKEYS, arg::KEYS, WHERE, arg::COUNT]),
     Command::new("blpop", blpop)
         .arity(-3)
-        .write()
-        .flags("blocking")
+        .flags("write blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
             "Takes the left item of one of several lists, and waits while all are empty",
             "2.0.0",
             "O(log N) per key, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
+        .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("brpop", brpop)
         .arity(-3)
-        .write()
-        .flags("blocking")
+        .flags("write blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
             "Takes the right item of one of several lists, and waits while all are empty",
             "2.0.0",
             "O(log N) per key, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
-    Command::new("blmove", blmove)
+        .arguments(&[arg::KEYS, arg::TIMEOUT]),
+    moving("blmove", blmove)
         .arity(6)
-        .write()
-        .denyoom()
         .flags("blocking")
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Moves one item between lists, and waits while the source is empty",
             "6.2.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("wherefrom", ENDS),
-            arg::one_of("whereto", ENDS),
-            arg::double("timeout"),
-        ]),
-    Command::new("blmovem", blmovem)
+        .arguments(&[arg::SOURCE, arg::DESTINATION, FROM, TO, arg::TIMEOUT]),
+    moving("blmovem", blmovem)
         .arity(-6)
-        .write()
-        .denyoom()
         .flags("blocking")
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Moves several items between lists, and waits until the source has enough",
             "8.10.0",
             "O(log N) per moved item, with N stored elements",
         )
         .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("wherefrom", ENDS),
-            arg::one_of("whereto", ENDS),
-            arg::double("timeout"),
+            arg::SOURCE,
+            arg::DESTINATION,
+            FROM,
+            TO,
+            arg::TIMEOUT,
             arg::block("how-many", HOW_MANY).optional(),
         ]),
-    Command::new("brpoplpush", brpoplpush)
+    moving("brpoplpush", brpoplpush)
         .arity(4)
-        .write()
-        .denyoom()
         .flags("blocking")
-        .key(1, "RW access delete")
-        .key(2, "RW insert")
         .docs(
             "Works as RPOPLPUSH, and waits while the source is empty",
             "2.2.0",
             "O(log N) with N stored elements",
         )
         .deprecated("6.2.0", "`BLMOVE ... RIGHT LEFT`")
-        .arguments(&[arg::key("source", 0), arg::key("destination", 1), arg::double("timeout")]),
+        .arguments(&[arg::SOURCE, arg::DESTINATION, arg::TIMEOUT]),
     Command::new("blmpop", blmpop)
         .arity(-5)
-        .write()
-        .flags("blocking")
+        .flags("write blocking")
         .counted_keys(2, 1, "RW access delete")
         .docs(
             "Takes items from one of several lists, and waits while all are empty",
             "7.0.0",
             "O(log N) per key and item, with N stored elements",
         )
-        .arguments(&[
-            arg::double("timeout"),
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::one_of("where", ENDS),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::TIMEOUT, arg::NUMKEYS, arg::KEYS, WHERE, arg::COUNT]),
 ];
+
+const fn moving(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).flags("write denyoom").key(1, "RW access delete").key(2, "RW insert")
+}
+
+const FROM: Argument = arg::one_of("wherefrom", ENDS);
+const TO: Argument = arg::one_of("whereto", ENDS);
+const WHERE: Argument = arg::one_of("where", ENDS);
 
 const ENDS: &[arg::Argument] = &[arg::token("left", "LEFT"), arg::token("right", "RIGHT")];
 const HOW_MANY: &[arg::Argument] = &[

@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::distinct_keys::DistinctKeys;
@@ -14,38 +14,24 @@ use aryavarth_values::set::Set;
 use aryavarth_values::types::ValueType;
 
 use crate::counts::{parse_limit, parse_positive};
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("sinter", sinter)
-        .arity(-2)
-        .readonly()
-        .keys_in(1, -1, 1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs(
-            "Lists the members that several sets have in common",
-            "1.0.0",
-            "A lookup in each other set for each member of the smallest",
-        )
-        .arguments(&[arg::key("key", 0).multiple()]),
-    Command::new("sintercard", sintercard)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+    combining("sinter", sinter).docs(
+        "Lists the members that several sets have in common",
+        "1.0.0",
+        "A lookup in each other set for each member of the smallest",
+    ),
+    counting("sintercard", sintercard)
         .docs(
             "Counts the members that several sets have in common, up to a limit",
             "7.0.0",
             "A lookup in each other set for each member of the smallest",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::integer("limit").token("LIMIT").optional(),
-        ]),
+        .arguments(&[arg::NUMKEYS, arg::KEYS, LIMIT]),
     Command::new("sinterstore", sinterstore)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
@@ -53,33 +39,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "A lookup in each other set for each member of the smallest",
         )
-        .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
-    Command::new("sunion", sunion)
-        .arity(-2)
-        .readonly()
-        .keys_in(1, -1, 1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs("Lists each member of several sets once", "1.0.0", "O(N) for N members of all sets")
-        .arguments(&[arg::key("key", 0).multiple()]),
-    Command::new("sunioncard", sunioncard)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+        .arguments(STORE_ARGUMENTS),
+    combining("sunion", sunion).docs(
+        "Lists each member of several sets once",
+        "1.0.0",
+        "O(N) for N members of all sets",
+    ),
+    counting("sunioncard", sunioncard)
         .docs(
             "Counts the distinct members of several sets",
             "8.10.0",
             "O(N) for N members of all sets",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::token("approx", "APPROX").optional(),
-            arg::integer("limit").token("LIMIT").optional(),
-        ]),
+        .arguments(&[arg::NUMKEYS, arg::KEYS, arg::token("approx", "APPROX").optional(), LIMIT]),
     Command::new("sunionstore", sunionstore)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "OW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
@@ -87,36 +62,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(N*log N) for N members of all sets",
         )
-        .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
-    Command::new("sdiff", sdiff)
-        .arity(-2)
-        .readonly()
-        .keys_in(1, -1, 1, "RO access")
-        .tips(&["nondeterministic_output_order"])
-        .docs(
-            "Lists the members that only the first of several sets has",
-            "1.0.0",
-            "A lookup in each other set for each member of the first",
-        )
-        .arguments(&[arg::key("key", 0).multiple()]),
-    Command::new("sdiffcard", sdiffcard)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+        .arguments(STORE_ARGUMENTS),
+    combining("sdiff", sdiff).docs(
+        "Lists the members that only the first of several sets has",
+        "1.0.0",
+        "A lookup in each other set for each member of the first",
+    ),
+    counting("sdiffcard", sdiffcard)
         .docs(
             "Counts the members that only the first of several sets has",
             "8.10.0",
             "A lookup in each other set for each member of the first",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::integer("limit").token("LIMIT").optional(),
-        ]),
+        .arguments(&[arg::NUMKEYS, arg::KEYS, LIMIT]),
     Command::new("sdiffstore", sdiffstore)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "OW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
@@ -124,8 +85,24 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "A lookup in each other set for each member of the first",
         )
-        .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
+        .arguments(STORE_ARGUMENTS),
 ];
+
+const fn combining(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(-2)
+        .flags("readonly")
+        .keys_in(1, -1, 1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .arguments(&[arg::KEYS])
+}
+
+const fn counting(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-3).flags("readonly").counted_keys(1, 1, "RO access")
+}
+
+const LIMIT: Argument = arg::integer("limit").token("LIMIT").optional();
+const STORE_ARGUMENTS: &[Argument] = &[arg::key("destination", 0), arg::key("key", 1).multiple()];
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

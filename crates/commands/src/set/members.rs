@@ -11,9 +11,7 @@ use crate::element_scan::{ElementScan, Scanned, show_page};
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sadd", sadd)
         .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW insert")
         .element(2)
         .docs(
@@ -21,11 +19,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("srem", srem)
         .arity(-3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .element(2)
         .docs(
@@ -33,44 +30,40 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("smembers", smembers)
         .arity(2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output_order"])
         .docs("Reads a whole set", "1.0.0", "O(N) for N members")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("sismember", sismember)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .element(2)
         .docs("Checks that a set has a member", "1.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("member")]),
+        .arguments(&[arg::KEY, arg::string("member")]),
     Command::new("smismember", smismember)
         .arity(-3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Checks which of the named members a set has",
             "6.2.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("scard", scard)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Counts the members of a set", "1.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("smove", smove)
         .arity(4)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
@@ -78,10 +71,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("source", 0), arg::key("destination", 1), arg::string("member")]),
+        .arguments(&[arg::SOURCE, arg::DESTINATION, arg::string("member")]),
     Command::new("sscan", sscan)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -89,12 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.8.0",
             "O(log N + M) for a page of M, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("cursor"),
-            arg::pattern("pattern").token("MATCH").optional(),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::integer("cursor"), arg::MATCH, arg::COUNT]),
 ];
 
 /// `SADD key member [member …]`

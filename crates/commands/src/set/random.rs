@@ -15,8 +15,7 @@ use crate::random_elements::Wanted;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("spop", spop)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -24,10 +23,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(log N) per drawn member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("3.2.0")]),
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("3.2.0")]),
     Command::new("srandmember", srandmember)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -35,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(log N) per drawn member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("2.6.0")]),
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("2.6.0")]),
 ];
 
 /// `SPOP key [count]`

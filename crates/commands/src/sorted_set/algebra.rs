@@ -14,9 +14,9 @@ use aryavarth_values::sorted_set::combine::{Aggregate, number_or_zero};
 use aryavarth_values::table::Table;
 use aryavarth_values::types::ValueType;
 
-use super::{Scores, replace, show};
+use super::{Scores, WITHSCORES, replace, show};
 use crate::counts::parse_limit;
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 use crate::keywords::one_of;
 
 const AGGREGATE: Argument = arg::one_of(
@@ -38,122 +38,73 @@ const AGGREGATES: &[(&str, Aggregate)] = &[
 ];
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("zunion", zunion)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+    combining("zunion", zunion)
         .docs(
             "Lists each member of several sorted sets once, with combined scores",
             "6.2.0",
             "O(N*log N) for N members of all sets",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::integer("weight").token("WEIGHTS").optional().multiple(),
-            AGGREGATE,
-            arg::token("withscores", "WITHSCORES").optional(),
-        ]),
-    Command::new("zinter", zinter)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+        .arguments(&[arg::NUMKEYS, arg::KEYS, WEIGHTS, AGGREGATE, WITHSCORES]),
+    combining("zinter", zinter)
         .docs(
             "Lists the members that sorted sets have in common, with combined scores",
             "6.2.0",
             "A lookup in each other set for each member of the smallest; sorts the result",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::integer("weight").token("WEIGHTS").optional().multiple(),
-            AGGREGATE,
-            arg::token("withscores", "WITHSCORES").optional(),
-        ]),
-    Command::new("zdiff", zdiff)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+        .arguments(&[arg::NUMKEYS, arg::KEYS, WEIGHTS, AGGREGATE, WITHSCORES]),
+    combining("zdiff", zdiff)
         .docs(
             "Lists the members that only the first of several sorted sets has",
             "6.2.0",
             "A lookup in each other set for each member of the first; sorts the result",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::token("withscores", "WITHSCORES").optional(),
-        ]),
-    Command::new("zintercard", zintercard)
-        .arity(-3)
-        .readonly()
-        .counted_keys(1, 1, "RO access")
+        .arguments(&[arg::NUMKEYS, arg::KEYS, WITHSCORES]),
+    combining("zintercard", zintercard)
         .docs(
             "Counts the members that sorted sets have in common, up to a limit",
             "7.0.0",
             "A lookup in each other set for each member of the smallest",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::integer("limit").token("LIMIT").optional(),
-        ]),
-    Command::new("zunionstore", zunionstore)
-        .arity(-4)
-        .write()
-        .denyoom()
-        .key(1, "OW update")
-        .counted_keys(2, 1, "RO access")
-        .hits()
+        .arguments(&[arg::NUMKEYS, arg::KEYS, arg::integer("limit").token("LIMIT").optional()]),
+    storing("zunionstore", zunionstore)
         .docs(
             "Writes the result of ZUNION to a key",
             "2.0.0",
             "O(N*log N) for N members of all sets",
         )
-        .arguments(&[
-            arg::key("destination", 0),
-            arg::integer("numkeys"),
-            arg::key("key", 1).multiple(),
-            arg::integer("weight").token("WEIGHTS").optional().multiple(),
-            AGGREGATE,
-        ]),
-    Command::new("zinterstore", zinterstore)
-        .arity(-4)
-        .write()
-        .denyoom()
-        .key(1, "OW update")
-        .counted_keys(2, 1, "RO access")
-        .hits()
+        .arguments(&[TARGET, arg::NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
+    storing("zinterstore", zinterstore)
         .docs(
             "Writes the result of ZINTER to a key",
             "2.0.0",
             "A lookup in each other set for each member of the smallest; sorts the result",
         )
-        .arguments(&[
-            arg::key("destination", 0),
-            arg::integer("numkeys"),
-            arg::key("key", 1).multiple(),
-            arg::integer("weight").token("WEIGHTS").optional().multiple(),
-            AGGREGATE,
-        ]),
-    Command::new("zdiffstore", zdiffstore)
-        .arity(-4)
-        .write()
-        .denyoom()
-        .key(1, "OW update")
-        .counted_keys(2, 1, "RO access")
-        .hits()
+        .arguments(&[TARGET, arg::NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
+    storing("zdiffstore", zdiffstore)
         .docs(
             "Writes the result of ZDIFF to a key",
             "6.2.0",
             "A lookup in each other set for each member of the first; sorts the result",
         )
-        .arguments(&[
-            arg::key("destination", 0),
-            arg::integer("numkeys"),
-            arg::key("key", 1).multiple(),
-        ]),
+        .arguments(&[TARGET, arg::NUMKEYS, SOURCES]),
 ];
+
+const fn combining(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-3).flags("readonly").counted_keys(1, 1, "RO access")
+}
+
+const fn storing(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(-4)
+        .flags("write denyoom")
+        .key(1, "OW update")
+        .counted_keys(2, 1, "RO access")
+        .hits()
+}
+
+const TARGET: Argument = arg::key("destination", 0);
+const SOURCES: Argument = arg::key("key", 1).multiple();
+const WEIGHTS: Argument = arg::integer("weight").token("WEIGHTS").optional().multiple();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {

@@ -6,58 +6,51 @@ use aryavarth_data::handles::sorted_set::{Members, Span};
 use aryavarth_resp::{Args, Reply};
 
 use super::{members_between, scores_between};
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zcount", zcount)
         .arity(4)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs("Counts the members between two scores", "2.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
+        .arguments(&[arg::KEY, arg::double("min"), arg::double("max")]),
     Command::new("zlexcount", zlexcount)
         .arity(4)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Counts the members between two names, if all scores are equal",
             "2.8.9",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
-    Command::new("zremrangebyrank", zremrangebyrank)
-        .arity(4)
-        .write()
-        .key(1, "RW delete")
+        .arguments(&[arg::KEY, arg::string("min"), arg::string("max")]),
+    removing("zremrangebyrank", zremrangebyrank)
         .docs(
             "Deletes the members between two ranks",
             "2.0.0",
             "O(log N) per deleted member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
-    Command::new("zremrangebyscore", zremrangebyscore)
-        .arity(4)
-        .write()
-        .key(1, "RW delete")
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("stop")]),
+    removing("zremrangebyscore", zremrangebyscore)
         .docs(
             "Deletes the members between two scores",
             "1.2.0",
             "O(log N) per deleted member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
-    Command::new("zremrangebylex", zremrangebylex)
-        .arity(4)
-        .write()
-        .key(1, "RW delete")
+        .arguments(&[arg::KEY, arg::double("min"), arg::double("max")]),
+    removing("zremrangebylex", zremrangebylex)
         .docs(
             "Deletes the members between two names",
             "2.8.9",
             "O(log N) per deleted member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
+        .arguments(&[arg::KEY, arg::string("min"), arg::string("max")]),
 ];
+
+const fn removing(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(4).flags("write").key(1, "RW delete")
+}
 
 /// `ZCOUNT key min max`
 fn zcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

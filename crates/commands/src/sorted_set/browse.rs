@@ -9,7 +9,7 @@ use aryavarth_resp::double::write_f64;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::picks;
 
-use super::{Scores, show};
+use super::{Scores, WITHSCORES, show};
 use crate::definition::Command;
 use crate::element_scan::{ElementScan, Scanned, show_page};
 use crate::random_elements::Wanted;
@@ -17,7 +17,7 @@ use crate::random_elements::Wanted;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember)
         .arity(-2)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -26,16 +26,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per drawn member, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
-            arg::block(
-                "options",
-                &[arg::integer("count"), arg::token("withscores", "WITHSCORES").optional()],
-            )
-            .optional(),
+            arg::KEY,
+            arg::block("options", &[arg::integer("count"), WITHSCORES]).optional(),
         ]),
     Command::new("zscan", zscan)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -44,10 +40,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N + M) for a page of M, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::integer("cursor"),
-            arg::pattern("pattern").token("MATCH").optional(),
-            arg::integer("count").token("COUNT").optional(),
+            arg::MATCH,
+            arg::COUNT,
             arg::token("noscores", "NOSCORES").optional(),
         ]),
 ];

@@ -1,5 +1,5 @@
 //! Members of a sorted set: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::Needed;
@@ -15,9 +15,7 @@ use crate::keywords::leading_flags;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zadd", zadd)
         .arity(-4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .element(3)
         .docs(
@@ -26,10 +24,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per member, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
-            arg::one_of("condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
-                .optional()
-                .since("3.0.2"),
+            arg::KEY,
+            arg::NX_OR_XX.since("3.0.2"),
             arg::one_of("comparison", &[arg::token("gt", "GT"), arg::token("lt", "LT")])
                 .optional()
                 .since("6.2.0"),
@@ -39,9 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("zincrby", zincrby)
         .arity(4)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW access update")
         .element(3)
         .docs(
@@ -49,11 +43,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.2.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("increment"), arg::string("member")]),
+        .arguments(&[arg::KEY, arg::integer("increment"), arg::string("member")]),
     Command::new("zrem", zrem)
         .arity(-3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .element(2)
         .docs(
@@ -61,37 +54,33 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.2.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("zcard", zcard)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Counts all members of a sorted set", "1.2.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("zscore", zscore)
         .arity(3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .element(2)
         .docs("Reads one member's score", "1.2.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0), arg::string("member")]),
+        .arguments(&[arg::KEY, arg::string("member")]),
     Command::new("zmscore", zmscore)
         .arity(-3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Reads the scores of the named members",
             "6.2.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+        .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("zrank", zrank)
         .arity(-3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .element(2)
         .docs(
@@ -99,15 +88,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("member"),
-            arg::token("withscore", "WITHSCORE").optional(),
-        ]),
+        .arguments(RANK_ARGUMENTS),
     Command::new("zrevrank", zrevrank)
         .arity(-3)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .element(2)
         .docs(
@@ -115,12 +99,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("member"),
-            arg::token("withscore", "WITHSCORE").optional(),
-        ]),
+        .arguments(RANK_ARGUMENTS),
 ];
+
+const RANK_ARGUMENTS: &[Argument] =
+    &[arg::KEY, arg::string("member"), arg::token("withscore", "WITHSCORE").optional()];
 
 /// What `ZADD` replies with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ pub(super) mod moves;
 pub(super) mod pops;
 pub(super) mod ranges;
 
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::sorted_set::{End, Span};
@@ -27,6 +28,10 @@ use aryavarth_values::sorted_set::{Presence, SortedSet};
 
 pub(crate) use self::members::{Answer, put};
 use crate::keywords::one_of;
+
+const WITHSCORES: Argument = arg::token("withscores", "WITHSCORES").optional();
+const MIN_OR_MAX: Argument =
+    arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]);
 
 /// Whether a reply has the scores of its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,15 +7,14 @@ use aryavarth_data::handles::waiting::{BlockTimeout, Nil};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::sorted_set::Presence;
 
-use super::{parse_end, presence, scores_between, show_pairs};
+use super::{MIN_OR_MAX, parse_end, presence, scores_between, show_pairs};
 use crate::counts::parse_positive;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zmove", zmove)
         .arity(-4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
@@ -24,8 +23,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per moved member, with N stored elements",
         )
         .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
+            arg::SOURCE,
+            arg::DESTINATION,
             arg::one_of(
                 "selection",
                 &[
@@ -41,13 +40,11 @@ pub(crate) const COMMANDS: &[Command] = &[
                     ),
                 ],
             ),
-            arg::integer("count").token("COUNT").optional(),
+            arg::COUNT,
         ]),
     Command::new("bzmove", bzmove)
         .arity(-5)
-        .write()
-        .denyoom()
-        .flags("blocking")
+        .flags("write denyoom blocking")
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
@@ -55,17 +52,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "8.12.0",
             "O(log N) per moved member, with N stored elements",
         )
-        .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]),
-            arg::double("timeout"),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::SOURCE, arg::DESTINATION, MIN_OR_MAX, arg::TIMEOUT, arg::COUNT]),
     Command::new("zmovemember", zmovemember)
         .arity(-6)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
@@ -74,9 +64,9 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per member, with N stored elements",
         )
         .arguments(&[
-            arg::key("source", 0),
-            arg::key("destination", 1),
-            arg::one_of("condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")]).optional(),
+            arg::SOURCE,
+            arg::DESTINATION,
+            arg::NX_OR_XX,
             arg::block("members", &[arg::integer("num-members"), arg::string("member").multiple()])
                 .token("MEMBERS"),
         ]),

@@ -6,89 +6,71 @@ use aryavarth_data::handles::sorted_set::{End, Scored};
 use aryavarth_data::handles::waiting::{BlockTimeout, Nil};
 use aryavarth_resp::{Args, Reply};
 
-use super::{Scores, parse_end, show, show_pairs};
+use super::{MIN_OR_MAX, Scores, parse_end, show, show_pairs};
 use crate::counts::{Pops, parse_optional_pop_count};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zpopmin", zpopmin)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Takes the lowest members out of a sorted set",
             "5.0.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional()]),
+        .arguments(&[arg::KEY, arg::integer("count").optional()]),
     Command::new("zpopmax", zpopmax)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Takes the highest members out of a sorted set",
             "5.0.0",
             "O(log N) per member, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").optional()]),
+        .arguments(&[arg::KEY, arg::integer("count").optional()]),
     Command::new("zmpop", zmpop)
         .arity(-4)
-        .write()
+        .flags("write")
         .counted_keys(1, 1, "RW access delete")
         .docs(
             "Takes the lowest or highest members of the first sorted set that has any",
             "7.0.0",
             "O(log N) per key and member, with N stored elements",
         )
-        .arguments(&[
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::NUMKEYS, arg::KEYS, MIN_OR_MAX, arg::COUNT]),
     Command::new("bzpopmin", bzpopmin)
         .arity(-3)
-        .write()
-        .fast()
-        .flags("blocking")
+        .flags("write fast blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
             "Takes the lowest member of one of several sorted sets, or waits for one",
             "5.0.0",
             "O(log N) per key, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
+        .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("bzpopmax", bzpopmax)
         .arity(-3)
-        .write()
-        .fast()
-        .flags("blocking")
+        .flags("write fast blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
             "Takes the highest member of one of several sorted sets, or waits for one",
             "5.0.0",
             "O(log N) per key, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
+        .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("bzmpop", bzmpop)
         .arity(-5)
-        .write()
-        .flags("blocking")
+        .flags("write blocking")
         .counted_keys(2, 1, "RW access delete")
         .docs(
             "Works as ZMPOP, and waits while all its sorted sets are empty",
             "7.0.0",
             "O(log N) per key and member, with N stored elements",
         )
-        .arguments(&[
-            arg::double("timeout"),
-            arg::integer("numkeys"),
-            arg::key("key", 0).multiple(),
-            arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::TIMEOUT, arg::NUMKEYS, arg::KEYS, MIN_OR_MAX, arg::COUNT]),
 ];
 
 /// Members that were removed from the set at `key`, the outermost first.

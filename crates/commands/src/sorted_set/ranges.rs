@@ -1,44 +1,32 @@
 //! `ZRANGE`, its older forms, and `ZRANGESTORE`.
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::sorted_set::{Direction, Slice, Span};
 use aryavarth_resp::{Args, Reply};
 
-use super::{Scores, members_between, replace, scores_between};
-use crate::definition::Command;
+use super::{Scores, WITHSCORES, members_between, replace, scores_between};
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("zrange", zrange)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+    reading_range("zrange", zrange)
         .docs(
             "Reads a part of a sorted set, chosen by ranks, scores or names",
             "1.2.0",
             "O(log N + M) for M members, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("start"),
             arg::string("stop"),
-            arg::one_of(
-                "sortby",
-                &[arg::token("byscore", "BYSCORE"), arg::token("bylex", "BYLEX")],
-            )
-            .optional()
-            .since("6.2.0"),
+            SORT_BY.since("6.2.0"),
             arg::token("rev", "REV").optional().since("6.2.0"),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional()
-                .since("6.2.0"),
-            arg::token("withscores", "WITHSCORES").optional(),
+            arg::LIMIT.since("6.2.0"),
+            WITHSCORES,
         ]),
     Command::new("zrangestore", zrangestore)
         .arity(-5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "OW update")
         .key(2, "RO access")
         .hits()
@@ -52,36 +40,19 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::key("src", 1),
             arg::string("min"),
             arg::string("max"),
-            arg::one_of(
-                "sortby",
-                &[arg::token("byscore", "BYSCORE"), arg::token("bylex", "BYLEX")],
-            )
-            .optional(),
+            SORT_BY,
             arg::token("rev", "REV").optional(),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
+            arg::LIMIT,
         ]),
-    Command::new("zrevrange", zrevrange)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+    reading_range("zrevrange", zrevrange)
         .docs(
             "Reads the members between two ranks, counted from the highest",
             "1.2.0",
             "O(log N + M) for M members, with N stored elements",
         )
         .deprecated("6.2.0", "`ZRANGE ... REV`")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::integer("start"),
-            arg::integer("stop"),
-            arg::token("withscores", "WITHSCORES").optional(),
-        ]),
-    Command::new("zrangebyscore", zrangebyscore)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("stop"), WITHSCORES]),
+    reading_range("zrangebyscore", zrangebyscore)
         .docs(
             "Reads the members between two scores, the lowest first",
             "1.0.5",
@@ -89,70 +60,45 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .deprecated("6.2.0", "`ZRANGE ... BYSCORE`")
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::double("min"),
             arg::double("max"),
-            arg::token("withscores", "WITHSCORES").optional().since("2.0.0"),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
+            WITHSCORES.since("2.0.0"),
+            arg::LIMIT,
         ]),
-    Command::new("zrevrangebyscore", zrevrangebyscore)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+    reading_range("zrevrangebyscore", zrevrangebyscore)
         .docs(
             "Reads the members between two scores, the highest first",
             "2.2.0",
             "O(log N + M) for M members, with N stored elements",
         )
         .deprecated("6.2.0", "`ZRANGE ... REV BYSCORE`")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::double("max"),
-            arg::double("min"),
-            arg::token("withscores", "WITHSCORES").optional(),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
-        ]),
-    Command::new("zrangebylex", zrangebylex)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+        .arguments(&[arg::KEY, arg::double("max"), arg::double("min"), WITHSCORES, arg::LIMIT]),
+    reading_range("zrangebylex", zrangebylex)
         .docs(
             "Reads the members between two names, the lowest first",
             "2.8.9",
             "O(log N + M) for M members, with N stored elements",
         )
         .deprecated("6.2.0", "`ZRANGE ... BYLEX`")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("min"),
-            arg::string("max"),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
-        ]),
-    Command::new("zrevrangebylex", zrevrangebylex)
-        .arity(-4)
-        .readonly()
-        .key(1, "RO access")
+        .arguments(&[arg::KEY, arg::string("min"), arg::string("max"), arg::LIMIT]),
+    reading_range("zrevrangebylex", zrevrangebylex)
         .docs(
             "Reads the members between two names, the highest first",
             "2.8.9",
             "O(log N + M) for M members, with N stored elements",
         )
         .deprecated("6.2.0", "`ZRANGE ... REV BYLEX`")
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("max"),
-            arg::string("min"),
-            arg::block("offset_count", &[arg::integer("offset"), arg::integer("count")])
-                .token("LIMIT")
-                .optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::string("max"), arg::string("min"), arg::LIMIT]),
 ];
+
+const fn reading_range(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-4).flags("readonly").key(1, "RO access")
+}
+
+const SORT_BY: Argument =
+    arg::one_of("sortby", &[arg::token("byscore", "BYSCORE"), arg::token("bylex", "BYLEX")])
+        .optional();
 
 /// The meaning of the bounds of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

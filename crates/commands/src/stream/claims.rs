@@ -15,8 +15,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xautoclaim", xautoclaim)
         .arity(-6)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -25,18 +24,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per examined entry, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("group"),
             arg::string("consumer"),
             arg::string("min-idle-time"),
             arg::string("start"),
-            arg::integer("count").token("COUNT").optional(),
+            arg::COUNT,
             arg::token("justid", "JUSTID").optional(),
         ]),
     Command::new("xclaim", xclaim)
         .arity(-6)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -45,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per id, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("group"),
             arg::string("consumer"),
             arg::string("min-idle-time"),

@@ -14,26 +14,24 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xackdel", xackdel)
         .arity(-6)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update delete")
         .docs(
             "Acknowledges entries for a group, and deletes them from the stream",
             "8.2.0",
             "O(log N) per id and group, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("group"), POLICY, IDS]),
+        .arguments(&[arg::KEY, arg::string("group"), POLICY, IDS]),
     Command::new("xdelex", xdelex)
         .arity(-5)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .docs(
             "Deletes stream entries, with a rule for those that groups still refer to",
             "8.2.0",
             "O(log N) per id and group, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), POLICY, IDS]),
+        .arguments(&[arg::KEY, POLICY, IDS]),
 ];
 
 /// The option for a [`DeletionPolicy`].

@@ -20,9 +20,7 @@ const ID_OF_PRODUCER: CommandError =
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd)
         .arity(-5)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -31,67 +29,53 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) per added or trimmed entry, with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::token("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
             POLICY.since("8.2.0"),
             PRODUCER.optional().since("8.6.0"),
             arg::block("trim", TRIM).optional(),
             arg::one_of("id_or_auto", &[arg::token("auto_id", "*"), arg::string("id")]),
-            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
+            arg::FIELDS_AND_VALUES,
         ]),
     Command::new("xdel", xdel)
         .arity(-3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW delete")
         .docs(
             "Deletes stream entries by their ids",
             "5.0.0",
             "O(log N) per id, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("id").multiple()]),
+        .arguments(&[arg::KEY, arg::string("id").multiple()]),
     Command::new("xlen", xlen)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs("Counts the entries of a stream", "5.0.0", "O(log N) with N stored elements")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("xrange", xrange)
         .arity(-4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Reads the stream entries between two ids, the oldest first",
             "5.0.0",
             "O(log N + M) for M entries, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("start"),
-            arg::string("end"),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::string("start"), arg::string("end"), arg::COUNT]),
     Command::new("xrevrange", xrevrange)
         .arity(-4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Reads the stream entries between two ids, the newest first",
             "5.0.0",
             "O(log N + M) for M entries, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("end"),
-            arg::string("start"),
-            arg::integer("count").token("COUNT").optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::string("end"), arg::string("start"), arg::COUNT]),
     Command::new("xsetid", xsetid)
         .arity(-3)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .docs(
             "Overwrites the last id and the counters of a stream",
@@ -99,14 +83,14 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("last-id"),
             arg::integer("entries_added").token("ENTRIESADDED").optional().since("7.0.0"),
             arg::string("max_deleted_entry_id").token("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Command::new("xtrim", xtrim)
         .arity(-4)
-        .write()
+        .flags("write")
         .key(1, "RW delete")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -114,7 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "5.0.0",
             "O(log N) per examined entry, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::block("trim", TRIM), POLICY.since("8.2.0")]),
+        .arguments(&[arg::KEY, arg::block("trim", TRIM), POLICY.since("8.2.0")]),
 ];
 
 const TRIM: &[Argument] = &[

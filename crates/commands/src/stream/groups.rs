@@ -14,15 +14,14 @@ use crate::help;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
         .arity(-4)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update")
         .docs(
             "Ends the pending state of entries in a consumer group",
             "5.0.0",
             "O(log N) per id, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("group"), arg::string("id").multiple()]),
+        .arguments(&[arg::KEY, arg::string("group"), arg::string("id").multiple()]),
     Command::container("xgroup", SUBCOMMANDS).docs(
         "Manages a stream's consumer groups",
         "5.0.0",
@@ -33,8 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const SUBCOMMANDS: &[Command] = &[
     Command::new("xgroup|create", create)
         .arity(-5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(2, "RW insert")
         .docs(
             "Adds a group that reads after an id; MKSTREAM creates a missing stream",
@@ -42,7 +40,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(log N) with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("groupname"),
             LAST_ID,
             arg::token("mkstream", "MKSTREAM").optional(),
@@ -50,8 +48,7 @@ const SUBCOMMANDS: &[Command] = &[
         ]),
     Command::new("xgroup|createconsumer", create_consumer)
         .arity(5)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(2, "RW insert")
         .docs(
             "Adds a consumer to a group before its first read",
@@ -61,7 +58,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(CONSUMER),
     Command::new("xgroup|delconsumer", delete_consumer)
         .arity(5)
-        .write()
+        .flags("write")
         .key(2, "RW delete")
         .docs(
             "Drops a consumer, and forgets its pending entries",
@@ -71,34 +68,33 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(CONSUMER),
     Command::new("xgroup|destroy", destroy)
         .arity(4)
-        .write()
+        .flags("write")
         .key(2, "RW delete")
         .docs(
             "Drops a group with its consumers and pending entries",
             "5.0.0",
             "O(log N) with N stored elements; pending entries are freed in the background",
         )
-        .arguments(&[arg::key("key", 0), arg::string("groupname")]),
+        .arguments(&[arg::KEY, arg::string("groupname")]),
     Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XGROUP", "5.0.0", "O(1)"),
     Command::new("xgroup|setid", set_id)
         .arity(-5)
-        .write()
+        .flags("write")
         .key(2, "RW update")
         .docs(
             "Chooses the id after which a group continues to read",
             "5.0.0",
             "O(log N) with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("groupname"), LAST_ID, ENTRIES_READ]),
+        .arguments(&[arg::KEY, arg::string("groupname"), LAST_ID, ENTRIES_READ]),
 ];
 
 const LAST_ID: Argument = arg::one_of("id", &[arg::string("id"), arg::token("new_id", "$")]);
 const ENTRIES_READ: Argument = arg::integer("entries_read").token("ENTRIESREAD").optional();
-const CONSUMER: &[Argument] =
-    &[arg::key("key", 0), arg::string("groupname"), arg::string("consumername")];
+const CONSUMER: &[Argument] = &[arg::KEY, arg::string("groupname"), arg::string("consumername")];
 
 const NEGATIVE_COUNT: CommandError =
     CommandError::text("ERR value for ENTRIESREAD must be positive or -1");

@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("xinfo", SUBCOMMAND
 const SUBCOMMANDS: &[Command] = &[
     Command::new("xinfo|consumers", consumers)
         .arity(4)
-        .readonly()
+        .flags("readonly")
         .key(2, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
@@ -29,36 +29,31 @@ const SUBCOMMANDS: &[Command] = &[
             "5.0.0",
             "O(log N + M) for M consumers, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0), arg::string("groupname")]),
+        .arguments(&[arg::KEY, arg::string("groupname")]),
     Command::new("xinfo|groups", groups)
         .arity(3)
-        .readonly()
+        .flags("readonly")
         .key(2, "RO access")
         .docs(
             "Describes each group of a stream: position, lag and pending entries",
             "5.0.0",
             "O(log N) per group, with N stored elements",
         )
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),
     Command::new("xinfo|stream", stream)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(2, "RO access")
         .docs(
             "Describes a stream; FULL includes its entries, groups and consumers",
             "5.0.0",
             "O(log N + M) for M entries, groups and consumers, with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::block("full", &[arg::integer("count").token("COUNT").optional()])
-                .token("FULL")
-                .optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::block("full", &[arg::COUNT]).token("FULL").optional()]),
 ];
 
 /// `XINFO CONSUMERS key group`

@@ -13,7 +13,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
     .arity(-3)
-    .readonly()
+    .flags("readonly")
     .key(1, "RO access")
     .tips(&["nondeterministic_output"])
     .docs(
@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
         "O(N) for N examined pending entries; in the summary, N consumers",
     )
     .arguments(&[
-        arg::key("key", 0),
+        arg::KEY,
         arg::string("group"),
         arg::block(
             "filters",

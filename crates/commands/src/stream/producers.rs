@@ -14,8 +14,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xcfgset", xcfgset)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW update")
         .docs(
             "Sets how long a stream remembers the messages of idempotent producers",
@@ -23,27 +22,20 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(log N) with N stored elements",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::integer("idmp-duration").token("IDMP-DURATION").optional(),
             arg::integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
         ]),
     Command::new("xidmprecord", xidmprecord)
         .arity(5)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW update")
         .docs(
             "Notes that an entry has come from an idempotent producer; for replicas and files",
             "8.6.2",
             "O(log N) with N stored elements",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::string("pid"),
-            arg::string("iid"),
-            arg::string("stream-id"),
-        ]),
+        .arguments(&[arg::KEY, arg::string("pid"), arg::string("iid"), arg::string("stream-id")]),
 ];
 
 pub(super) const PRODUCER: Argument = arg::one_of(

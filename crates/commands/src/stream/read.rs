@@ -7,7 +7,7 @@
 //!              id ─▶ pending entries of the consumer
 //! ```
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::stream::EntryRange;
@@ -23,24 +23,17 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xread", xread)
         .arity(-4)
-        .readonly()
-        .flags("blocking")
+        .flags("readonly blocking")
         .keys_after(("STREAMS", 1), first_key, 2, "RO access")
         .docs(
             "Reads the entries after an id in each stream, and can wait for new ones",
             "5.0.0",
             "O(log N + M) for M entries of a stream, with N stored elements",
         )
-        .arguments(&[
-            arg::integer("count").token("COUNT").optional(),
-            arg::integer("milliseconds").token("BLOCK").optional(),
-            arg::block("streams", &[arg::key("key", 0).multiple(), arg::string("id").multiple()])
-                .token("STREAMS"),
-        ]),
+        .arguments(&[arg::COUNT, BLOCK, STREAMS]),
     Command::new("xreadgroup", xreadgroup)
         .arity(-7)
-        .write()
-        .flags("blocking")
+        .flags("write blocking")
         .keys_after(("STREAMS", 4), first_key, 2, "RO access")
         .docs(
             "Delivers entries to a consumer of a group, and can wait for new ones",
@@ -50,14 +43,17 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[
             arg::block("group_consumer", &[arg::string("group"), arg::string("consumer")])
                 .token("GROUP"),
-            arg::integer("count").token("COUNT").optional(),
-            arg::integer("milliseconds").token("BLOCK").optional(),
+            arg::COUNT,
+            BLOCK,
             arg::integer("min-idle-time").token("CLAIM").optional().since("8.4.0"),
             arg::token("noack", "NOACK").optional(),
-            arg::block("streams", &[arg::key("key", 0).multiple(), arg::string("id").multiple()])
-                .token("STREAMS"),
+            STREAMS,
         ]),
 ];
+
+const BLOCK: Argument = arg::integer("milliseconds").token("BLOCK").optional();
+const STREAMS: Argument =
+    arg::block("streams", &[arg::KEYS, arg::string("id").multiple()]).token("STREAMS");
 
 const NEW_OUTSIDE_GROUP: CommandError = CommandError::text(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \

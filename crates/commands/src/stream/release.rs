@@ -13,8 +13,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("xnack", xnack)
     .arity(-7)
-    .write()
-    .fast()
+    .flags("write fast")
     .key(1, "RW update")
     .docs(
         "Takes pending entries from their consumers, so that others can claim them at once",
@@ -22,7 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("xnack", xnack)
         "O(log N) per id, with N stored elements",
     )
     .arguments(&[
-        arg::key("key", 0),
+        arg::KEY,
         arg::string("group"),
         arg::one_of(
             "mode",

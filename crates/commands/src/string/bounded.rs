@@ -13,13 +13,11 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("increx", increx)
     .arity(-2)
-    .write()
-    .denyoom()
-    .fast()
+    .flags("write denyoom fast")
     .key(1, "RW access update")
     .docs("Adds to a counter within bounds, and can set its deadline", "8.8.0", "O(1)")
     .arguments(&[
-        arg::key("key", 0),
+        arg::KEY,
         arg::one_of(
             "increment",
             &[arg::double("float").token("BYFLOAT"), arg::integer("integer").token("BYINT")],
@@ -28,17 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("increx", increx)
         arg::token("saturate", "SATURATE").optional(),
         arg::string("lowerbound").token("LBOUND").optional(),
         arg::string("upperbound").token("UBOUND").optional(),
-        arg::one_of(
-            "expiration",
-            &[
-                arg::integer("seconds").token("EX"),
-                arg::integer("milliseconds").token("PX"),
-                arg::unix_time("unix-time-seconds").token("EXAT"),
-                arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                arg::token("persist", "PERSIST"),
-            ],
-        )
-        .optional(),
+        arg::EXPIRY_OR_PERSIST,
         arg::token("enx", "ENX").optional(),
     ])];
 

@@ -13,8 +13,7 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("delex", delex)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete variable_flags")
         .key_flags_by(delex_flags)
         .docs(
@@ -23,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(1); a comparison reads the whole string",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::one_of(
                 "condition",
                 &[
@@ -37,26 +36,24 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("delifeq", delifeq)
         .arity(3)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .docs(
             "Deletes a key if it has this string; the name that Valkey has for DELEX IFEQ",
             "9.0.0",
             "O(N) for a string of N bytes",
         )
-        .arguments(&[arg::key("key", 0), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::string("value")]),
     Command::new("digest", digest)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs(
             "Computes the XXH3 digest of a string, for conditional writes",
             "8.4.0",
             "O(N) for a string of N bytes",
         )
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
 ];
 
 /// `DELEX key [IFEQ … | IFNE … | IFDEQ … | IFDNE …]`

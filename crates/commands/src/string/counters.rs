@@ -6,50 +6,34 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::float;
 use aryavarth_values::integer::{self, Overflow, Text};
 
-use crate::definition::Command;
+use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("incr", incr)
+    counting("incr", incr)
         .arity(2)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW access update")
         .docs("Adds 1 to a counter; a missing key counts as 0", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("decr", decr)
+        .arguments(&[arg::KEY]),
+    counting("decr", decr)
         .arity(2)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW access update")
         .docs("Subtracts 1 from a counter; a missing key counts as 0", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0)]),
-    Command::new("incrby", incrby)
+        .arguments(&[arg::KEY]),
+    counting("incrby", incrby)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW access update")
         .docs("Adds an integer to a counter; a missing key counts as 0", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0), arg::integer("increment")]),
-    Command::new("decrby", decrby)
+        .arguments(&[arg::KEY, arg::integer("increment")]),
+    counting("decrby", decrby)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW access update")
         .docs("Subtracts an integer from a counter; a missing key counts as 0", "1.0.0", "O(1)")
-        .arguments(&[arg::key("key", 0), arg::integer("decrement")]),
-    Command::new("incrbyfloat", incrbyfloat)
+        .arguments(&[arg::KEY, arg::integer("decrement")]),
+    counting("incrbyfloat", incrbyfloat)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
-        .key(1, "RW access update")
         .docs("Adds a decimal number to a counter; a missing key counts as 0", "2.6.0", "O(1)")
-        .arguments(&[arg::key("key", 0), arg::double("increment")]),
+        .arguments(&[arg::KEY, arg::double("increment")]),
 ];
+
+const fn counting(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).flags("write denyoom fast").key(1, "RW access update")
+}
 
 /// `INCR key`
 fn incr(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -10,7 +10,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
     .arity(-3)
-    .readonly()
+    .flags("readonly")
     .keys_in(1, 1, 1, "RO access")
     .docs(
         "Finds the longest subsequence that two strings share",

@@ -11,40 +11,37 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("append", append)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW insert")
         .docs(
             "Adds bytes at the end of a string, and returns the new length",
             "2.0.0",
             "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
-        .arguments(&[arg::key("key", 0), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::string("value")]),
     Command::new("strlen", strlen)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO")
         .docs(
             "Counts the bytes of a string",
             "2.2.0",
             "Reads one record: the string, or its last chunk",
         )
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("getrange", getrange)
         .arity(4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "Reads the bytes of a string between two offsets",
             "2.4.0",
             "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("end")]),
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("end")]),
     Command::new("substr", getrange)
         .arity(4)
-        .readonly()
+        .flags("readonly")
         .key(1, "RO access")
         .docs(
             "The older name of GETRANGE",
@@ -52,18 +49,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .deprecated("2.0.0", "`GETRANGE`")
-        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("end")]),
+        .arguments(&[arg::KEY, arg::integer("start"), arg::integer("end")]),
     Command::new("setrange", setrange)
         .arity(4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .key(1, "RW update")
         .docs(
             "Writes bytes into a string at an offset, and fills any gap with zeros",
             "2.2.0",
             "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("offset"), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::integer("offset"), arg::string("value")]),
 ];
 
 /// The maximum length of a value that a command may create, in bytes.

@@ -16,15 +16,13 @@ use crate::definition::Command;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("get", get)
         .arity(2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .key(1, "RO access")
         .docs("Reads a string; null for a missing key", "1.0.0", "O(N) for a string of N bytes")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("set", set)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .overwrites()
         .key(1, "RW access update variable_flags")
         .key_flags_by(set_flags)
@@ -34,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for a string of N bytes",
         )
         .arguments(&[
-            arg::key("key", 0),
+            arg::KEY,
             arg::string("value"),
             arg::one_of(
                 "condition",
@@ -53,10 +51,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::one_of(
                 "expiration",
                 &[
-                    arg::integer("seconds").token("EX").since("2.6.12"),
-                    arg::integer("milliseconds").token("PX").since("2.6.12"),
-                    arg::unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
-                    arg::unix_time("unix-time-milliseconds").token("PXAT").since("6.2.0"),
+                    arg::EX.since("2.6.12"),
+                    arg::PX.since("2.6.12"),
+                    arg::EXAT.since("6.2.0"),
+                    arg::PXAT.since("6.2.0"),
                     arg::token("keepttl", "KEEPTTL").since("6.0.0"),
                 ],
             )
@@ -64,16 +62,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
     Command::new("setnx", setnx)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "OW insert")
         .docs("Writes a string, unless the key exists", "1.0.0", "O(N) for a string of N bytes")
-        .arguments(&[arg::key("key", 0), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::string("value")]),
     Command::new("setex", setex)
         .arity(4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .overwrites()
         .key(1, "OW update")
         .docs(
@@ -81,11 +76,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.0.0",
             "O(N) for a string of N bytes",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("seconds"), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::integer("seconds"), arg::string("value")]),
     Command::new("psetex", psetex)
         .arity(4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .overwrites()
         .key(1, "OW update")
         .docs(
@@ -93,12 +87,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "2.6.0",
             "O(N) for a string of N bytes",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("milliseconds"), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::string("value")]),
     Command::new("getset", getset)
         .arity(3)
-        .write()
-        .denyoom()
-        .fast()
+        .flags("write denyoom fast")
         .key(1, "RW access update")
         .hits()
         .docs(
@@ -107,19 +99,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of both strings",
         )
         .deprecated("6.2.0", "`SET ... GET`")
-        .arguments(&[arg::key("key", 0), arg::string("value")]),
+        .arguments(&[arg::KEY, arg::string("value")]),
     Command::new("getdel", getdel)
         .arity(2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access delete")
         .hits()
         .docs("Reads a string and deletes it in one step", "6.2.0", "O(N) for a string of N bytes")
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("getex", getex)
         .arity(-2)
-        .write()
-        .fast()
+        .flags("write fast")
         .key(1, "RW access update")
         .hits()
         .docs(
@@ -127,56 +117,35 @@ pub(crate) const COMMANDS: &[Command] = &[
             "6.2.0",
             "O(N) for a string of N bytes",
         )
-        .arguments(&[
-            arg::key("key", 0),
-            arg::one_of(
-                "expiration",
-                &[
-                    arg::integer("seconds").token("EX"),
-                    arg::integer("milliseconds").token("PX"),
-                    arg::unix_time("unix-time-seconds").token("EXAT"),
-                    arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                    arg::token("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
-        ]),
+        .arguments(&[arg::KEY, arg::EXPIRY_OR_PERSIST]),
     Command::new("mget", mget)
         .arity(-2)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .keys_in(1, -1, 1, "RO access")
         .tips(&["request_policy:multi_shard"])
         .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
-        .arguments(&[arg::key("key", 0).multiple()]),
+        .arguments(&[arg::KEYS]),
     Command::new("mset", mset)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .overwrites()
         .keys_in(1, -1, 2, "OW update")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
-        .arguments(&[
-            arg::block("key_value", &[arg::key("key", 0), arg::string("value")]).multiple()
-        ]),
+        .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
     Command::new("msetnx", msetnx)
         .arity(-3)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .keys_in(1, -1, 2, "OW insert")
         .docs(
             "Writes several strings in one step, unless one of the keys exists",
             "1.0.1",
             "O(N) for N bytes of all strings",
         )
-        .arguments(&[
-            arg::block("key_value", &[arg::key("key", 0), arg::string("value")]).multiple()
-        ]),
+        .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
     Command::new("msetex", msetex)
         .arity(-4)
-        .write()
-        .denyoom()
+        .flags("write denyoom")
         .counted_keys(1, 2, "OW update")
         .docs(
             "Writes several strings in one step, with a common condition and deadline",
@@ -184,20 +153,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of all strings",
         )
         .arguments(&[
-            arg::integer("numkeys"),
-            arg::block("data", &[arg::key("key", 0), arg::string("value")]).multiple(),
-            arg::one_of("condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")]).optional(),
-            arg::one_of(
-                "expiration",
-                &[
-                    arg::integer("seconds").token("EX"),
-                    arg::integer("milliseconds").token("PX"),
-                    arg::unix_time("unix-time-seconds").token("EXAT"),
-                    arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                    arg::token("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
+            arg::NUMKEYS,
+            arg::block("data", &[arg::KEY, arg::string("value")]).multiple(),
+            arg::NX_OR_XX,
+            arg::EXPIRY_OR_KEEPTTL,
         ]),
 ];
 

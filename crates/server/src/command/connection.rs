@@ -29,22 +29,20 @@ use crate::version::REDIS_VERSION;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", ping)
         .arity(-1)
-        .fast()
+        .flags("fast")
         .same_everywhere()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
         .arguments(&[arg::string("message").optional()]),
     Command::new("echo", echo)
         .arity(2)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .same_everywhere()
         .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
         .arguments(&[arg::string("message")]),
     Command::new("auth", auth)
         .arity(-2)
-        .fast()
-        .flags("noscript loading stale no_auth allow_busy")
+        .flags("fast noscript loading stale no_auth allow_busy")
         .docs(
             "Logs in with a password, as the default user or a named one",
             "1.0.0",
@@ -53,8 +51,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
     Command::new("hello", hello)
         .arity(-1)
-        .fast()
-        .flags("noscript loading stale no_auth allow_busy")
+        .flags("fast noscript loading stale no_auth allow_busy")
         .docs("Chooses the protocol version, can log in, and describes the server", "6.0.0", "O(1)")
         .arguments(&[arg::block(
             "arguments",
@@ -72,8 +69,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .optional()]),
     Command::new("reset", reset)
         .arity(1)
-        .fast()
-        .flags("noscript loading stale no_auth allow_busy")
+        .flags("fast noscript loading stale no_auth allow_busy")
         .in_multi()
         .docs(
             "Returns this connection to the state of a new one",
@@ -82,14 +78,12 @@ pub(super) const COMMANDS: &[Command] = &[
         ),
     Command::new("quit", quit)
         .arity(-1)
-        .fast()
-        .flags("noscript loading stale no_auth allow_busy")
+        .flags("fast noscript loading stale no_auth allow_busy")
         .in_multi()
         .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
     Command::new("select", select)
         .arity(2)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .docs("Chooses the database for this connection's later commands", "1.0.0", "O(1)")
         .arguments(&[arg::integer("index")]),
 ];

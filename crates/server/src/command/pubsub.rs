@@ -77,8 +77,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("publish", publish)
         .arity(3)
-        .fast()
-        .flags("pubsub loading stale")
+        .flags("fast pubsub loading stale")
         .channels(Channels::First)
         .same_everywhere()
         .docs(
@@ -89,8 +88,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("channel"), arg::string("message")]),
     Command::new("spublish", spublish)
         .arity(3)
-        .fast()
-        .flags("pubsub loading stale")
+        .flags("fast pubsub loading stale")
         .key(1, "not_key")
         .channels(Channels::First)
         .docs("Sends a message to a shard channel's subscribers", "7.0.0", "O(N) for N receivers")

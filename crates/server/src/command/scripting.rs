@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(SHA_ARGUMENTS),
     Command::new("eval_ro", eval)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
         .docs(
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha_ro", eval_sha)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
         .docs(
@@ -72,15 +72,15 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const SCRIPT_ARGUMENTS: &[arg::Argument] = &[
     arg::string("script"),
-    arg::integer("numkeys"),
-    arg::key("key", 0).optional().multiple(),
+    arg::NUMKEYS,
+    arg::KEY.optional().multiple(),
     arg::string("arg").optional().multiple(),
 ];
 
 const SHA_ARGUMENTS: &[arg::Argument] = &[
     arg::string("sha1"),
-    arg::integer("numkeys"),
-    arg::key("key", 0).optional().multiple(),
+    arg::NUMKEYS,
+    arg::KEY.optional().multiple(),
     arg::string("arg").optional().multiple(),
 ];
 

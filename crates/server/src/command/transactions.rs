@@ -14,8 +14,7 @@ use crate::run::transaction::{self, forget_watched};
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)
         .arity(1)
-        .fast()
-        .flags("noscript loading stale allow_busy")
+        .flags("fast noscript loading stale allow_busy")
         .in_multi()
         .docs("Begins to queue commands for a transaction", "1.2.0", "O(1)"),
     Command::new("exec", exec)
@@ -29,8 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
         ),
     Command::new("discard", discard)
         .arity(1)
-        .fast()
-        .flags("noscript loading stale allow_busy")
+        .flags("fast noscript loading stale allow_busy")
         .in_multi()
         .docs(
             "Drops the queued commands, and stops watching keys",
@@ -39,8 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
         ),
     Command::new("watch", watch)
         .arity(-2)
-        .fast()
-        .flags("noscript loading stale allow_busy")
+        .flags("fast noscript loading stale allow_busy")
         .keys_in(1, -1, 1, "RO")
         .in_multi()
         .docs(
@@ -48,12 +45,12 @@ pub(super) const COMMANDS: &[Command] = &[
             "2.2.0",
             "O(N) for N keys",
         )
-        .arguments(&[arg::key("key", 0).multiple()]),
-    Command::new("unwatch", unwatch)
-        .arity(1)
-        .fast()
-        .flags("noscript loading stale allow_busy")
-        .docs("Ends each WATCH of this connection", "2.2.0", "O(N) for N watched keys"),
+        .arguments(&[arg::KEYS]),
+    Command::new("unwatch", unwatch).arity(1).flags("fast noscript loading stale allow_busy").docs(
+        "Ends each WATCH of this connection",
+        "2.2.0",
+        "O(N) for N watched keys",
+    ),
 ];
 
 /// `MULTI`

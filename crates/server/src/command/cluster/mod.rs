@@ -44,8 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
     Command::new("readonly", read_only)
         .arity(-1)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .categories("connection")
         .docs(
             "Lets followers answer this connection's reads, with bounded staleness",
@@ -55,11 +54,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::integer("milliseconds").token("MAXSTALENESS").optional()]),
     Command::new("readwrite", read_write)
         .arity(1)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .categories("connection")
         .docs("Ends READONLY, so that only leaders answer this connection", "3.0.0", "O(1)"),
-    Command::new("asking", asking).arity(1).fast().categories("connection").docs(
+    Command::new("asking", asking).arity(1).flags("fast").categories("connection").docs(
         "Has no effect, as slots never migrate between two nodes",
         "3.0.0",
         "O(1)",
@@ -168,15 +166,14 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|repair", repair)
         .arity(3)
-        .write()
-        .flags("admin noscript")
+        .flags("write admin noscript")
         .key(2, "RW access update")
         .docs(
             "Writes a key's value again, so that each replica has an intact record",
             "7.2.0",
             "O(N) for a value of N bytes",
         )
-        .arguments(&[arg::key("key", 0)]),
+        .arguments(&[arg::KEY]),
     Command::new("cluster|status", status).arity(2).flags("admin stale no_multi").docs(
         "Reports all nodes and shards for operators, as JSON",
         "7.2.0",

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::one_of;
@@ -102,9 +102,7 @@ const SUBCOMMANDS: &[Command] = &[
                         arg::string("username").token("USER").optional(),
                         arg::string("ip:port").token("ADDR").optional(),
                         arg::string("ip:port").token("LADDR").optional().since("6.2.0"),
-                        arg::one_of("skipme", &[arg::token("yes", "YES"), arg::token("no", "NO")])
-                            .token("SKIPME")
-                            .optional(),
+                        arg::one_of("skipme", YES_OR_NO).token("SKIPME").optional(),
                         arg::integer("maxage").token("MAXAGE").optional(),
                     ],
                 )
@@ -140,12 +138,12 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(3)
         .flags("admin noscript loading stale")
         .docs("Exempts this connection from being closed at maxmemory-clients", "7.0.0", "O(1)")
-        .arguments(&[arg::one_of("enabled", &[arg::token("on", "ON"), arg::token("off", "OFF")])]),
+        .arguments(&[arg::one_of("enabled", ON_OR_OFF)]),
     Command::new("client|no-touch", no_touch)
         .arity(3)
         .flags("noscript loading stale")
         .docs("Keeps this connection's commands from marking keys as used", "7.2.0", "O(1)")
-        .arguments(&[arg::one_of("enabled", &[arg::token("on", "ON"), arg::token("off", "OFF")])]),
+        .arguments(&[arg::one_of("enabled", ON_OR_OFF)]),
     Command::new("client|pause", pause)
         .arity(-3)
         .flags("admin noscript loading stale")
@@ -202,7 +200,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(1) without prefixes; prefixes are compared with each other",
         )
         .arguments(&[
-            arg::one_of("status", &[arg::token("on", "ON"), arg::token("off", "OFF")]),
+            arg::one_of("status", ON_OR_OFF),
             arg::integer("client-id").token("REDIRECT").optional(),
             arg::string("prefix").token("PREFIX").optional().multiple().repeat_token(),
             arg::token("bcast", "BCAST").optional(),
@@ -226,7 +224,7 @@ const SUBCOMMANDS: &[Command] = &[
             "6.0.0",
             "O(1)",
         )
-        .arguments(&[arg::one_of("mode", &[arg::token("yes", "YES"), arg::token("no", "NO")])]),
+        .arguments(&[arg::one_of("mode", YES_OR_NO)]),
     Command::new("client|getredir", get_redirection).arity(2).flags("noscript loading stale").docs(
         "Names the client that gets this connection's invalidations",
         "6.0.0",
@@ -237,6 +235,9 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("loading stale")
         .docs("Lists the subcommands of CLIENT", "5.0.0", "O(1)"),
 ];
+
+const ON_OR_OFF: &[Argument] = &[arg::token("on", "ON"), arg::token("off", "OFF")];
+const YES_OR_NO: &[Argument] = &[arg::token("yes", "YES"), arg::token("no", "NO")];
 
 /// `CLIENT ID`
 fn id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(ARGUMENTS),
     Command::new("fcall_ro", call)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
         .docs(
@@ -61,8 +61,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const ARGUMENTS: &[arg::Argument] = &[
     arg::string("function"),
-    arg::integer("numkeys"),
-    arg::key("key", 0).optional().multiple(),
+    arg::NUMKEYS,
+    arg::KEY.optional().multiple(),
     arg::string("arg").optional().multiple(),
 ];
 
@@ -70,7 +70,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("function|load", load)
         .arity(-3)
         .flags(CHANGE)
-        .denyoom()
+        .flags("denyoom")
         .tips(TO_ALL)
         .docs(
             "Compiles and stores a library; REPLACE overwrites one of the same name",
@@ -115,7 +115,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("function|restore", restore)
         .arity(-3)
         .flags(CHANGE)
-        .denyoom()
+        .flags("denyoom")
         .tips(TO_ALL)
         .docs(
             "Stores the libraries of a payload; by default, a name in use is an error",

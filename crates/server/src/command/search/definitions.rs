@@ -23,8 +23,12 @@ use crate::search::question::{DuringSearch, Question};
 const SCAN: &str = "O(1); the index then reads all keys in the background";
 
 pub(crate) const COMMANDS: &[Command] = &[
-    changing("ft.create", create, -5).denyoom().docs("Creates a search index", "8.0.0", SCAN),
-    changing("ft.alter", alter, -6).denyoom().docs("Adds fields to an index", "8.0.0", SCAN),
+    changing("ft.create", create, -5).flags("denyoom").docs(
+        "Creates a search index",
+        "8.0.0",
+        SCAN,
+    ),
+    changing("ft.alter", alter, -6).flags("denyoom").docs("Adds fields to an index", "8.0.0", SCAN),
     changing("ft.dropindex", drop_index, -2).about_all_keys().docs(
         "Removes an index; with DD also its keys",
         "8.0.0",
@@ -36,19 +40,19 @@ pub(crate) const COMMANDS: &[Command] = &[
         .deprecated("8.0.0", "`FT.DROPINDEX`"),
     Command::new("ft.del", delete_key)
         .arity(-3)
-        .write()
+        .flags("write")
         .key(2, "RM delete")
         .docs("Deletes a key, if the index exists", "8.0.0", "O(1)")
         .deprecated("8.0.0", "`DEL`"),
     changing("ft.aliasadd", add_alias, 3).docs("Gives an index another name", "8.0.0", "O(1)"),
     changing("ft.aliasupdate", add_alias, 3).docs("Moves an alias to an index", "8.0.0", "O(1)"),
     changing("ft.aliasdel", remove_alias, 2).docs("Removes an alias", "8.0.0", "O(1)"),
-    Command::new("ft._list", list).arity(1).readonly().docs(
+    Command::new("ft._list", list).arity(1).flags("readonly").docs(
         "Names all indexes",
         "8.0.0",
         "O(N) for N indexes",
     ),
-    Command::new("ft._check", check).arity(-3).readonly().docs(
+    Command::new("ft._check", check).arity(-3).flags("readonly").docs(
         "For `aryavarth migrate`: fails if FT.CREATE would refuse the definition",
         "8.0.0",
         "O(1)",

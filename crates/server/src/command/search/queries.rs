@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
-    Command::new(name, run).arity(arity).readonly().about_all_keys()
+    Command::new(name, run).arity(arity).flags("readonly").about_all_keys()
 }
 
 /// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`

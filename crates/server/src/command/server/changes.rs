@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
     .arguments(&[
         arg::string("position"),
         arg::string("prefix").token("PREFIX").optional(),
-        arg::integer("count").token("COUNT").optional(),
+        arg::COUNT,
         arg::integer("milliseconds").token("BLOCK").optional(),
         arg::integer("shard").token("SHARD").optional(),
     ])];

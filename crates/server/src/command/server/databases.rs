@@ -12,9 +12,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
     .arity(3)
-    .write()
-    .fast()
-    .flags("noscript no_multi")
+    .flags("write fast noscript no_multi")
     .docs(
         "Exchanges the keys of two databases",
         "4.0.0",

@@ -1,7 +1,7 @@
 //! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database. Memory is freed quickly here, so
 //! `ASYNC` and `SYNC` are the same.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
@@ -16,7 +16,7 @@ use crate::run::ServerContext;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
         .arity(-1)
-        .write()
+        .flags("write")
         .about_all_keys()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(
@@ -24,29 +24,21 @@ pub(crate) const COMMANDS: &[Command] = &[
             "1.0.0",
             "O(N) for N keys; other writes wait meanwhile",
         )
-        .arguments(&[arg::one_of(
-            "async",
-            &[
-                arg::token("async", "ASYNC").since("4.0.0"),
-                arg::token("sync", "SYNC").since("6.2.0"),
-            ],
-        )
-        .optional()]),
+        .arguments(&[MODE]),
     Command::new("flushall", flush_all)
         .arity(-1)
-        .write()
+        .flags("write")
         .about_all_keys()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Empties every database", "1.0.0", "O(N) for N keys; other writes wait meanwhile")
-        .arguments(&[arg::one_of(
-            "async",
-            &[
-                arg::token("async", "ASYNC").since("4.0.0"),
-                arg::token("sync", "SYNC").since("6.2.0"),
-            ],
-        )
-        .optional()]),
+        .arguments(&[MODE]),
 ];
+
+const MODE: Argument = arg::one_of(
+    "async",
+    &[arg::token("async", "ASYNC").since("4.0.0"), arg::token("sync", "SYNC").since("6.2.0")],
+)
+.optional();
 
 /// `FLUSHALL [ASYNC|SYNC]`
 fn flush_all(

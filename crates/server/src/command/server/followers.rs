@@ -27,8 +27,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
     .arity(1)
-    .fast()
-    .flags("noscript loading stale")
+    .flags("fast noscript loading stale")
     .categories("admin dangerous")
     .docs(
         "Says whether this server leads or follows, with peers and offsets",

@@ -41,8 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("section").optional().multiple()]),
     Command::new("lolwut", lolwut)
         .arity(-1)
-        .readonly()
-        .fast()
+        .flags("readonly fast")
         .docs("Draws a picture, and names this release", "5.0.0", "O(1)")
         .arguments(&[arg::integer("version").token("VERSION").optional()]),
 ];

@@ -25,8 +25,7 @@ use crate::run::ServerContext;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
         .arity(1)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .categories("admin dangerous")
         .tips(&["nondeterministic_output"])
         .docs("Returns when the last save succeeded, in seconds since 1970", "1.0.0", "O(1)"),
@@ -53,8 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Has no effect, as the server compacts its log by itself", "1.0.0", "O(1)"),
     Command::new("time", time)
         .arity(1)
-        .fast()
-        .flags("loading stale")
+        .flags("fast loading stale")
         .same_everywhere()
         .tips(&["nondeterministic_output"])
         .docs("Reads the server's clock, as seconds since 1970 and microseconds", "2.6.0", "O(1)"),

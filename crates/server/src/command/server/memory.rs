@@ -22,14 +22,14 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("memory", SUBCOMMAN
 const SUBCOMMANDS: &[Command] = &[
     Command::new("memory|usage", usage)
         .arity(-3)
-        .readonly()
+        .flags("readonly")
         .key(2, "RO")
         .docs(
             "Returns the size of a key with its value, as maxmemory counts it",
             "4.0.0",
             "O(N) for N sampled elements: 5 by default, all for 0",
         )
-        .arguments(&[arg::key("key", 0), arg::integer("count").token("SAMPLES").optional()]),
+        .arguments(&[arg::KEY, arg::integer("count").token("SAMPLES").optional()]),
     Command::new("memory|stats", stats)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])

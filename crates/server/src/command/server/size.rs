@@ -9,8 +9,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
     .arity(1)
-    .readonly()
-    .fast()
+    .flags("readonly fast")
     .about_all_keys()
     .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
     .docs(
