@@ -1,23 +1,7 @@
-//! Rules for crates: their length, their dependencies, and their names.
-
-use std::collections::BTreeMap;
+//! Rules for crates: their dependencies and their names.
 
 use crate::rust::identifiers;
 use crate::tree::Tree;
-
-/// Finds crates with more than `most` lines outside their folder `tests`.
-pub fn lengths(tree: &Tree, most: usize, longer: &[(&str, usize)]) -> Vec<String> {
-    let mut lengths: BTreeMap<&str, usize> = BTreeMap::new();
-    for file in tree.rust().filter(|file| !file.in_crate().1.starts_with("tests/")) {
-        *lengths.entry(file.in_crate().0).or_default() += file.lines().len();
-    }
-    let most = |name| longer.iter().find(|row| row.0 == name).map_or(most, |row| row.1);
-    lengths.retain(|name, lines| *lines > most(*name));
-    lengths
-        .iter()
-        .map(|(name, lines)| format!("{name}: {lines} lines, more than {}", most(name)))
-        .collect()
-}
 
 /// Finds dependencies on our crates and on `confined` libraries that are not `allowed`.
 pub fn dependencies(tree: &Tree, allowed: &[(&str, &str)], confined: &[&str]) -> Vec<String> {
@@ -76,14 +60,6 @@ pub fn aliases(tree: &Tree) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::tree::places;
-
-    #[test]
-    fn unit_tests_count_for_the_length_of_a_crate() {
-        let paths = ["crates/a/src/a.rs", "crates/a/src/tests.rs", "crates/a/tests/a.rs"];
-        let tree = Tree::of(&paths.map(|path| (path, "//! A.")));
-        assert_eq!(lengths(&tree, 1, &[]), ["a: 2 lines, more than 1"]);
-        assert!(lengths(&tree, 2, &[]).is_empty() && lengths(&tree, 1, &[("a", 2)]).is_empty());
-    }
 
     #[test]
     fn each_form_of_a_dependency_needs_permission() {

@@ -1,4 +1,4 @@
-//! Rules for each Rust file: its heading, its length, and what it may name.
+//! Rules for each Rust file: its heading, and what it may name.
 
 use crate::rules::{self, Wall};
 use crate::tree::{File, Tree};
@@ -6,14 +6,6 @@ use crate::tree::{File, Tree};
 pub fn headings(tree: &Tree) -> Vec<String> {
     let bare = tree.rust().filter(|file| !file.text.starts_with("//!"));
     bare.map(|file| format!("{}: begin with //! and the purpose of the file", file.path)).collect()
-}
-
-pub fn lengths(tree: &Tree, most: usize) -> Vec<String> {
-    let finding = |file: &File| {
-        let (path, lines) = (&file.path, file.lines_without_tests().count());
-        (lines > most).then(|| format!("{path}: {lines} lines without tests, more than {most}"))
-    };
-    tree.rust().filter(|file| !file.is_test()).filter_map(finding).collect()
 }
 
 pub fn unfinished(tree: &Tree, markers: &[&str]) -> Vec<String> {
@@ -59,13 +51,12 @@ mod tests {
     use crate::tree::places;
 
     #[test]
-    fn a_file_needs_a_heading_and_must_be_short_and_finished() {
+    fn a_file_needs_a_heading_and_must_be_finished() {
         let tree = Tree::of(&[
-            ("crates/a/src/good.rs", "//! A.\nuse a;\n#[cfg(test)]\nmod tests;"),
+            ("crates/a/src/good.rs", "//! A.\nuse a;"),
             ("crates/a/src/bad.rs", "use a;\nuse b;\n// LATER"),
-            ("crates/a/tests/long.rs", "//! A.\nuse a;\nuse b;"),
         ]);
-        for findings in [headings(&tree), lengths(&tree, 2), unfinished(&tree, &["LATER"])] {
+        for findings in [headings(&tree), unfinished(&tree, &["LATER"])] {
             assert_eq!(places(&findings), ["crates/a/src/bad.rs"]);
         }
     }

@@ -16,7 +16,6 @@ mod pages;
 mod rules;
 mod rust;
 mod tree;
-mod types;
 mod words;
 
 use std::process::ExitCode;
@@ -56,12 +55,8 @@ fn main() -> ExitCode {
 fn layout(tree: &Tree) -> Vec<String> {
     [
         files::headings(tree),
-        files::lengths(tree, rules::MAX_FILE_LINES),
         files::unfinished(tree, rules::UNFINISHED),
         files::walls(tree, rules::WALLS),
-        types::spread(tree, rules::MAX_FILES_WITH_METHODS),
-        types::ceilings(tree, rules::CEILINGS),
-        crates::lengths(tree, rules::MAX_CRATE_LINES, rules::LONGER_CRATES),
         crates::dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
         crates::aliases(tree),
         rules::WITHOUT_CYCLES

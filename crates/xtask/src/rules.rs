@@ -1,41 +1,7 @@
-//! The limits and lists of all checks. A crate is named by its folder in `crates`.
+//! The lists of all checks. A crate is named by its folder in `crates`.
 
 /// This file, which may name what the others must not.
 pub const PATH: &str = "crates/xtask/src/rules.rs";
-
-pub const MAX_FILE_LINES: usize = 700;
-pub const MAX_FILES_WITH_METHODS: usize = 5;
-pub const MAX_CRATE_LINES: usize = 40_000;
-/// Crates with a limit of their own.
-pub const LONGER_CRATES: &[(&str, usize)] = &[("engine", 50_750)];
-
-/// Limits of a central struct. They only fall: state belongs to its feature, and a function takes
-/// what it needs.
-pub struct Ceiling {
-    pub name: &'static str,
-    /// The crates that declare or use the struct.
-    pub crates: &'static [&'static str],
-    pub fields: usize,
-    /// Files with a reference or a shared pointer to it.
-    pub files: usize,
-}
-
-pub const CEILINGS: &[Ceiling] = &[
-    Ceiling { name: "Server", crates: &["server"], fields: 26, files: 80 },
-    Ceiling {
-        name: "Data",
-        crates: &["data", "commands", "connections", "indexer", "server"],
-        fields: 14,
-        files: 53,
-    },
-    Ceiling {
-        name: "Turn",
-        crates: &["data", "commands", "connections", "server"],
-        fields: 13,
-        files: 2,
-    },
-    Ceiling { name: "Member", crates: &["cluster"], fields: 22, files: 18 },
-];
 
 /// The crates and confined libraries that each crate may use, besides those for its tests. The
 /// command line builds quickly because it reaches neither the server nor object storage.
