@@ -201,11 +201,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_without_a_cursor_has_the_bytes_of_earlier_builds() {
+    fn a_head_without_a_cursor_ends_after_its_flag() {
         let last = Position { time: 1, number: 2 };
         let mut head = Head { last, offset: 8, is_in_doubt: false, cursor: None };
-        let old = [&[1, 2, 8].map(u64::to_be_bytes).concat()[..], &[0]].concat();
-        assert_eq!((Head::decode(&old), head.encode()), (Some(head), old));
+        let bytes = [&[1, 2, 8].map(u64::to_be_bytes).concat()[..], &[0]].concat();
+        assert_eq!((Head::decode(&bytes), head.encode()), (Some(head), bytes));
         head.cursor = Some(Cursor { id: [b'a'; 40], offset: 3, deadline: UnixMillis(4) });
         assert_eq!(Head::decode(&head.encode()), Some(head));
     }

@@ -22,8 +22,10 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
 
 /// The error for a value that this release cannot read, although its checksum matches.
-pub(crate) const MALFORMED: CommandError =
-    CommandError::text("ERR the stored value is malformed, or a later release wrote it");
+pub(crate) const MALFORMED: CommandError = CommandError::text(
+    "ERR the stored value is malformed, or has the format of another release: restore a \
+     backup, or export the key with the build that wrote it",
+);
 
 /// A collection in the store.
 #[derive(Debug)]

@@ -234,6 +234,7 @@ fn too_long(value_type: ValueType, limit: usize) -> io::Error {
 }
 
 fn malformed() -> io::Error {
-    let text = "a stored value is malformed, or a later release wrote it";
+    let text = "a stored value is malformed, or has the format of another release: restore a \
+                backup, or export the key with the build that wrote it";
     io::Error::new(ErrorKind::InvalidData, text)
 }

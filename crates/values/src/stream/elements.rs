@@ -272,8 +272,7 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
             block.is_some_and(|block| block.count() > 0 && block.check().is_some())
         }
         Some(ElementKey::Group(_)) => {
-            let group = group::decode_alone(value);
-            listpack::is_valid(value) && group.is_some_and(|group| group.has_sorted_consumers())
+            listpack::is_valid(value) && group::decode_alone(value).is_some()
         }
         Some(ElementKey::Pending(..)) => PendingElement::decode(value).is_some(),
         Some(ElementKey::Consumer(_, name)) => decode_consumer(name, value).is_some(),

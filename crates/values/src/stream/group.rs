@@ -213,16 +213,12 @@ pub fn encode_alone(group: &Group) -> Vec<u8> {
     pack
 }
 
-/// Reads what [`encode_alone`] has returned. Earlier builds also wrote the consumers, and behind
-/// the generation the number of pending entries for each one. `None` if the bytes are malformed.
+/// Reads what [`encode_alone`] has returned. `None` if the bytes are malformed, or have consumers.
 pub fn decode_alone(pack: &[u8]) -> Option<Group> {
     let mut items = Items::of(pack);
-    let mut group = decode_group(&mut items)?;
+    let mut group = decode_group(&mut items).filter(|group| group.consumers.is_empty())?;
     group.generation = items.integer()? as u64;
-    for consumer in &mut group.consumers {
-        consumer.not_loaded = usize::try_from(items.integer()?).ok()?;
-    }
-    group.is_ordered = items.integer() == Some(1);
+    group.is_ordered = items.integer()? == 1;
     Some(group)
 }
 

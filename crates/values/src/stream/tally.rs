@@ -44,10 +44,6 @@ impl StreamTally {
             ElementKey::Group(name) => {
                 let group = group::decode_alone(value).ok_or(MALFORMED)?;
                 self.groups.insert(name.to_vec(), (group.generation, group.is_ordered));
-                // Earlier builds stored consumers in their group.
-                for consumer in &group.consumers {
-                    self.owners.add(&[name, &[0], &consumer.name], consumer.not_loaded as u64);
-                }
             }
             ElementKey::Consumer(list, name) if self.is_current(list) => {
                 let pending = decode_consumer(name, value).ok_or(MALFORMED)?.not_loaded;

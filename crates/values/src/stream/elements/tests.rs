@@ -151,7 +151,7 @@ fn pending_entries_that_are_not_loaded_are_counted() {
 }
 
 #[test]
-fn groups_of_earlier_releases_are_divided_when_they_are_written() {
+fn a_group_that_contains_its_consumers_is_refused() {
     let elements = scatter(&stream());
     let mut part = Stream::default();
     let state = ElementKey::State.suffix();
@@ -165,14 +165,9 @@ fn groups_of_earlier_releases_are_divided_when_they_are_written() {
     listpack::append(&mut old, [name(b"one"), Item::Integer(50), Item::Integer(-1)]);
     listpack::append(&mut old, [name(b"two"), Item::Integer(60), Item::Integer(-1)]);
     listpack::append(&mut old, numbers(&[0, 0, 1, 1]));
-    part.insert(&ElementKey::Group(b"g").suffix(), &mut old).unwrap();
-    for millis in [2, 3] {
-        let pending = ElementKey::Pending(list(b"g", 0), id(millis)).suffix();
-        part.insert(&pending, &mut elements[&pending].clone()).unwrap();
-    }
-    let written = scatter(&part);
-    assert_eq!(written.len(), 1 + 1 + 2 + 2);
-    assert!(written.iter().all(|(suffix, value)| elements.get(suffix) == Some(value)));
+    let group = ElementKey::Group(b"g").suffix();
+    assert!(!is_valid_element(&group, &old));
+    assert_eq!(part.insert(&group, &mut old), None);
 }
 
 #[test]
