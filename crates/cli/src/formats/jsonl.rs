@@ -10,9 +10,9 @@
 //! ```
 //!
 //! Bytes that are not UTF-8 are encoded in base64. `expires_at` is in milliseconds since 1970. Values
-//! without `type` are strings. For others, see [`collections`](super::collections). Earlier builds
-//! wrote collections as they are stored, in `value_base64`, or in a `value` that is a string; these
-//! are read, too. So are the other spellings of KVS1, but they do not support these extensions.
+//! without `type` are strings. For others, see [`collections`](super::collections). A value that is
+//! malformed or of an unknown type has its stored bytes in `value_base64`. The other spellings of KVS1
+//! are read, too, but they do not support these extensions.
 
 use std::borrow::Cow;
 
@@ -28,6 +28,9 @@ use crate::store::Record;
 
 /// Fields that KVS1 does not have.
 const EXTENSIONS: [&str; 5] = ["db", "key_base64", "type", "value_base64", "expires_at"];
+
+const TEXT_OF_COLLECTION: &str = "\"value\" is a string, but \"type\" is not: write an array or an \
+    object, or put stored bytes into \"value_base64\"";
 
 /// A line of the output.
 #[derive(Serialize)]
@@ -176,7 +179,8 @@ impl Line {
                         let value = collection(tag, named, json)?;
                         return Ok(Operation::Set { key, value, tag, expires_at });
                     }
-                    (Some(Value::String(text)), _) => Some(text),
+                    (Some(Value::String(text)), _) if tag == ValueTag::PLAIN => Some(text),
+                    (Some(Value::String(_)), _) => return Err(TEXT_OF_COLLECTION.to_owned()),
                     (Some(json), _) => return Err(format!("\"value\" is {json}: quote it")),
                     (None, _) => None,
                 };
@@ -269,20 +273,6 @@ mod tests {
     }
 
     #[test]
-    fn collections_are_read_in_both_forms() {
-        let parse = |line: &str| parse(line.as_bytes()).unwrap().unwrap();
-        let list = parse(r#"{"cmd":"Set","key":"l","type":"list","value":["a","b"]}"#);
-        let Operation::Set { value, tag, .. } = &list else { panic!("{list:?}") };
-        assert_eq!(*tag, ValueType::List.tag());
-        let base64 = crate::spelling::to_base64(value);
-        let old = format!(r#"{{"cmd":"Set","key":"l","type":"list","value_base64":"{base64}"}}"#);
-        assert_eq!(parse(&old), list);
-        // What is stored may happen to be UTF-8.
-        let old = parse(r#"{"cmd":"Set","key":"l","type":"list","value":"x"}"#);
-        assert!(matches!(old, Operation::Set { value, .. } if value == b"x"));
-    }
-
-    #[test]
     fn what_is_wrong_is_said() {
         for (line, complaint) in [
             (r#"{"cmd":"Set","key":"k","value":["a"]}"#, "\"type\" does not name one"),
@@ -291,6 +281,7 @@ mod tests {
                 "not a valid list: it is empty",
             ),
             (r#"{"cmd":"Set","key":"k","type":"set","value":["a","a"]}"#, "names repeat"),
+            (r#"{"cmd":"Set","key":"k","type":"list","value":"x"}"#, "write an array"),
             (r#"{"cmd":"Set","key":"k","type":"list","value":1}"#, "quote it"),
             (r#"{"cmd":"Set","key":"k","value":["a"],"value_base64":"aw=="}"#, "quote it"),
             (r#"{"cmd":"Set","key":"k","value":1}"#, "quote it"),
