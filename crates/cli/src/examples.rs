@@ -139,11 +139,6 @@ Examples:
   aryavarth log | tail
   aryavarth log --physical --limit 1";
 
-pub const BENCH: &str = "\
-Examples:
-  aryavarth --dir /mnt/disk bench
-  aryavarth bench --keys 1000000 --value 1024 --threads 8";
-
 pub const COMPLETIONS: &str = "\
 Examples:
   aryavarth completions bash > ~/.local/share/bash-completion/completions/aryavarth

@@ -215,9 +215,6 @@ pub enum Command {
     Serve(ServerArguments),
     /// Run, inspect or change a cluster
     Cluster(Cluster),
-    /// Measure the speed of the store and of this machine, in a scratch directory inside --dir
-    #[command(after_help = examples::BENCH)]
-    Bench(Bench),
     /// Print a completion script for a shell
     #[command(after_help = examples::COMPLETIONS)]
     Completions(Completions),
@@ -267,7 +264,6 @@ impl Command {
             Command::Log(_) => "log",
             Command::Serve(_) => "serve",
             Command::Cluster(_) => "cluster",
-            Command::Bench(_) => "bench",
             Command::Completions(_) => "completions",
         }
     }
@@ -486,22 +482,6 @@ pub struct Log {
     /// Print at most this many records
     #[arg(long, value_name = "N")]
     pub limit: Option<usize>,
-}
-
-#[derive(Debug, Args)]
-pub struct Bench {
-    /// Number of keys
-    #[arg(long, value_name = "N", default_value = "100000")]
-    pub keys: NonZeroUsize,
-    /// Size of each value
-    #[arg(long, value_name = "BYTES", default_value = "128")]
-    pub value: usize,
-    /// Number of threads
-    #[arg(long, value_name = "N", default_value = "4")]
-    pub threads: NonZeroUsize,
-    /// Duration of each measurement, except loading
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_span)]
-    pub time: Duration,
 }
 
 #[derive(Debug, Args)]

@@ -69,7 +69,7 @@ impl Context {
 
     /// Whether the command works only on the files of a store, if it has no address.
     fn needs_directory(&self) -> bool {
-        matches!(self.command, "verify" | "compact" | "log" | "bench" | "keyspaces" | "cluster")
+        matches!(self.command, "verify" | "compact" | "log" | "keyspaces" | "cluster")
     }
 
     /// Whether the command writes to the store.

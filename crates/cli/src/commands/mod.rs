@@ -5,7 +5,6 @@
 
 mod advice;
 mod backup;
-mod bench;
 mod changes;
 mod cli;
 mod cluster;
@@ -294,7 +293,6 @@ fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<
         Command::Changes(arguments) => changes::run(&arguments, context, output),
         Command::Cli(arguments) => cli::run(&arguments, context, output),
         Command::Log(arguments) => log::run(&arguments, context, output),
-        Command::Bench(arguments) => bench::run(&arguments, context, output),
         Command::Serve(arguments) => serve::run(&arguments, output.style()),
         Command::Cluster(arguments) => cluster::run(&arguments, context, output),
         Command::Completions(arguments) => completions::run(&arguments, output),

@@ -191,7 +191,6 @@ fn what_needs_the_files_says_so() {
         &["verify"][..],
         &["compact"],
         &["log"],
-        &["bench"],
         &["backup", "--hard-links", "x"],
         &["export", "-", "--skip-damaged"],
     ] {

@@ -1,4 +1,4 @@
-//! `verify`, `compact`, `backup`, `restore`, `log`, `bench`, `completions`; KVS1 directories.
+//! `verify`, `compact`, `backup`, `restore`, `log`, `completions`; KVS1 directories.
 
 use std::fs;
 use std::path::Path;
@@ -182,22 +182,6 @@ fn a_kvs1_directory_is_read() {
     assert_eq!(place.text(&["list"]), "a\n");
     place.text(&["set", "c", "3"]);
     assert_eq!(place.text(&["count"]), "2\n");
-}
-
-#[test]
-fn the_machine_is_measured_and_left_clean() {
-    let place = Place::new();
-    fs::create_dir(place.store()).unwrap();
-    let quick = ["bench", "--keys", "500", "--time", "20ms", "--threads", "2", "--value", "64"];
-    let text = place.text(&quick);
-    for row in ["synced sets", "load", "gets", "open"] {
-        assert!(text.lines().any(|line| line.starts_with(row)), "{text}");
-    }
-    let report = place.json(&quick);
-    assert!(report["store"]["synced_sets_per_second"].as_f64().unwrap() > 0.0);
-    assert!(report["machine"]["syncs_per_second"].as_f64().unwrap() > 0.0);
-    assert!(report["ratio"]["load_to_bandwidth"].as_f64().unwrap() > 0.0);
-    assert_eq!(place.store().read_dir().unwrap().count(), 0);
 }
 
 #[test]
