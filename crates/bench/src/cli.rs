@@ -51,9 +51,6 @@ pub struct Args {
     /// Where to keep the stores while they are measured [default: beside the binary].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Write the tables as Markdown, too.
-    #[arg(long, value_name = "FILE")]
-    pub markdown: Option<PathBuf>,
     /// Write every run as one line of JSON, too.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,

@@ -13,7 +13,7 @@
 //! | [`workloads`] | the work itself, one file per family |
 //! | [`machine`] | what the machine can do at best |
 //! | [`child`], [`runner`] | the protocol between parent and child, and the parent's loop |
-//! | [`metrics`], [`targets`], [`report`] | what the numbers mean, what they should be, tables |
+//! | [`metrics`] | the figures of a run, and their medians |
 
 mod child;
 mod cli;
@@ -22,12 +22,10 @@ mod latency;
 mod machine;
 mod metrics;
 mod random;
-mod report;
 mod rows;
 mod runner;
 mod scratch;
 mod stores;
-mod targets;
 mod usage;
 mod workloads;
 

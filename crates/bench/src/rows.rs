@@ -66,7 +66,7 @@ pub enum Work {
 pub struct Row {
     /// What it is called on the command line.
     pub name: &'static str,
-    /// What it says above its table.
+    /// What it says above its figures.
     pub title: &'static str,
     /// What is done.
     pub work: Work,

@@ -9,8 +9,7 @@ use serde_json::json;
 use crate::Result;
 use crate::child::{catch_interrupts, interrupted, supervise};
 use crate::cli::{Args, Settings};
-use crate::metrics::{Figures, medians, written};
-use crate::report::{Cell, Report, Section};
+use crate::metrics::{Figures, medians};
 use crate::rows::{self, Row, Work};
 use crate::scratch::Scratch;
 use crate::stores;
@@ -29,7 +28,6 @@ pub fn run(args: &Args) -> Result<()> {
         args,
         scratch: Scratch::new(args.dir.as_deref())?,
         json: args.json.as_ref().map(File::create).transpose()?,
-        report: Report::new(stores.clone()),
     };
     for (place, value) in args.value.iter().enumerate() {
         let wanted = rows.iter().filter(|row| place == 0 || !row.has_own_value());
@@ -37,7 +35,6 @@ pub fn run(args: &Args) -> Result<()> {
             run.row(row, &stores, *value)?;
         }
     }
-    run.report.print(args)?;
     if interrupted() { Err("interrupted".into()) } else { Ok(()) }
 }
 
@@ -66,7 +63,25 @@ struct Run<'a> {
     args: &'a Args,
     scratch: Scratch,
     json: Option<File>,
-    report: Report,
+}
+
+/// What one store did in one row.
+#[derive(Default)]
+struct Cell {
+    runs: Vec<Figures>,
+    notes: Vec<String>,
+    errors: Vec<String>,
+}
+
+impl Cell {
+    fn print(&self, store: &str) {
+        for (name, median) in medians(&self.runs) {
+            println!("  {store:<18} {name:<24} {median:>16.2}");
+        }
+        for remark in self.errors.iter().chain(&self.notes) {
+            println!("  {store:<18} {remark}");
+        }
+    }
 }
 
 impl Run<'_> {
@@ -76,6 +91,7 @@ impl Run<'_> {
         }
         let mut cells: Vec<Cell> = stores.iter().map(|_| Cell::default()).collect();
         let runs = row.runs(usize::from(self.args.runs));
+        println!("{}: {}", row.name, heading(row, &self.args.settings(value, runs)));
         // Runs of one store are spread over the row, so that a change of the machine's mood
         // meets all stores; where the state is kept, one child does all runs.
         let (rounds, in_child) = if row.starts_fresh() { (runs, 1) } else { (1, runs) };
@@ -89,21 +105,26 @@ impl Run<'_> {
                 self.keep(row, store, value, messages, cell)?;
             }
         }
-        let settings = self.args.settings(value, runs);
-        self.report.sections.push(Section { row, title: heading(row, &settings), cells });
+        for (store, cell) in stores.iter().zip(&cells) {
+            cell.print(store);
+        }
         Ok(())
     }
 
     fn machine(&mut self, row: &'static Row, value: usize) -> Result<()> {
-        eprintln!("{}", row.name);
+        println!("{}: {}", row.name, row.title);
+        let mut limits = Vec::new();
         for message in self.measure(row, stores::OURS, self.args.settings(value, 1))? {
             match message {
-                Message::Machine(lines) => self.report.machine = lines,
-                Message::Failed(error) => self.report.machine = vec![("failed".into(), error)],
+                Message::Machine(lines) => limits = lines,
+                Message::Failed(error) => limits = vec![("failed".into(), error)],
                 _ => {}
             }
         }
-        let line = json!({ "row": row.name, "limits": self.report.machine });
+        for (name, limit) in &limits {
+            println!("  {name}: {limit}");
+        }
+        let line = json!({ "row": row.name, "limits": limits });
         self.write_json(&line)
     }
 
@@ -151,7 +172,6 @@ impl Run<'_> {
         for message in messages {
             match message {
                 Message::Run { figures, notes } => {
-                    self.report(row, store, &figures);
                     let run = cell.runs.len() + 1;
                     self.write_json(&json!({
                         "row": row.name, "store": store, "value": value, "keys": self.args.keys,
@@ -161,7 +181,6 @@ impl Run<'_> {
                     cell.notes.extend(notes);
                 }
                 Message::Failed(error) => {
-                    eprintln!("{:<24} {store:<10} {error}", row.name);
                     self.write_json(&json!({
                         "row": row.name, "store": store, "value": value, "error": error,
                     }))?;
@@ -170,17 +189,7 @@ impl Run<'_> {
                 Message::Ready | Message::Machine(_) => {}
             }
         }
-        cell.medians = medians(&cell.runs);
         Ok(())
-    }
-
-    /// Says on the error output how far the run has come.
-    fn report(&self, row: &Row, store: &str, figures: &Figures) {
-        let first = crate::metrics::METRICS.iter().find(|metric| figures.contains_key(metric.name));
-        let text = first.map_or_else(String::new, |metric| {
-            format!("{} {}", written(figures[metric.name], metric.unit), metric.label)
-        });
-        eprintln!("{:<24} {store:<10} {text}", row.name);
     }
 
     fn write_json(&mut self, line: &serde_json::Value) -> Result<()> {
@@ -196,7 +205,6 @@ fn heading(row: &Row, settings: &Settings) -> String {
         Work::Memory { .. } => settings.memory_keys,
         _ => settings.keys,
     };
-    let keys = written(keys as f64, crate::metrics::Unit::Count);
     if row.has_own_value() {
         return format!("{} ({keys} keys)", row.title);
     }
