@@ -1,6 +1,8 @@
 //! Keys and values: made from a number, so that what is read back can be checked.
 
-use crate::random::{Rng, mix};
+use fastrand::Rng;
+
+use crate::random::mix;
 
 const POOL: usize = 1 << 20;
 const SALT: u64 = 0x6a09_e667_f3bc_c908;
@@ -27,9 +29,9 @@ impl Data {
     /// A maker of keys and values with these lengths.
     pub fn new(key_len: usize, value_len: usize) -> Self {
         assert!(key_len >= MIN_KEY && value_len >= MIN_VALUE, "keys or values too small");
-        let mut rng = Rng::new(SALT);
+        let mut rng = Rng::with_seed(SALT);
         let words = (POOL + value_len).div_ceil(8);
-        let pool = (0..words).flat_map(|_| rng.bits().to_le_bytes()).collect();
+        let pool = (0..words).flat_map(|_| rng.u64(..).to_le_bytes()).collect();
         Self { key_len, value_len, pool, gap: None }
     }
 

@@ -7,12 +7,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use memmap2::Mmap;
 
 use crate::Result;
 use crate::cli::Settings;
 use crate::latency::Latency;
-use crate::random::Rng;
 
 const MIB: usize = 1 << 20;
 const FILE: usize = 256 * MIB;
@@ -37,8 +37,8 @@ fn create(path: &Path) -> Result<File> {
 }
 
 fn append_bandwidth(path: &Path) -> Result<Vec<(String, String)>> {
-    let mut rng = Rng::new(1);
-    let block: Vec<u8> = (0..MIB / 8).flat_map(|_| rng.bits().to_le_bytes()).collect();
+    let mut rng = Rng::with_seed(1);
+    let block: Vec<u8> = (0..MIB / 8).flat_map(|_| rng.u64(..).to_le_bytes()).collect();
     let mut file = create(path)?;
     let begin = Instant::now();
     for _ in 0..FILE / MIB {
@@ -140,12 +140,12 @@ fn random_mapped_reads(path: &Path, time: Duration) -> Result<(String, String)> 
 }
 
 fn reads(time: Duration, mut read: impl FnMut(usize) -> Result<u8>) -> Result<String> {
-    let mut rng = Rng::new(2);
+    let mut rng = Rng::with_seed(2);
     let begin = Instant::now();
     let mut done = 0u64;
     while begin.elapsed() < time {
         for _ in 0..1000 {
-            black_box(read(rng.below((FILE - RECORD) as u64) as usize)?);
+            black_box(read(rng.usize(..FILE - RECORD))?);
         }
         done += 1000;
     }

@@ -1,36 +1,12 @@
 //! Deterministic random numbers: every store sees the same operations in the same order.
 
+use fastrand::Rng;
+
 /// A bijection over all 64-bit numbers (the finalizer of SplitMix64).
 pub fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
-}
-
-/// SplitMix64: a few cycles a number, so that it does not show in what is measured.
-pub struct Rng(u64);
-
-impl Rng {
-    /// A generator whose numbers depend on `seed` only.
-    pub fn new(seed: u64) -> Self {
-        Self(mix(seed ^ 0x5851_f42d_4c95_7f2d))
-    }
-
-    /// The next 64 random bits.
-    pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
-    }
-
-    /// A number below `n`.
-    pub fn below(&mut self, n: u64) -> u64 {
-        ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
-    }
-
-    /// A number in `[0, 1)`.
-    pub fn unit(&mut self) -> f64 {
-        (self.bits() >> 11) as f64 / (1u64 << 53) as f64
-    }
 }
 
 /// YCSB's scrambled Zipfian generator (constant 0.99): the popular keys lie anywhere.
@@ -55,7 +31,7 @@ impl Zipf {
             (1.0 - (2.0 / Self::DRAWN).powf(1.0 - Self::THETA)) / (1.0 - zeta2 / Self::ZETA_DRAWN);
         Self {
             items,
-            rng: Rng::new(seed),
+            rng: Rng::with_seed(seed),
             alpha: 1.0 / (1.0 - Self::THETA),
             eta,
             half_pow_theta: 0.5f64.powf(Self::THETA),
@@ -63,7 +39,7 @@ impl Zipf {
     }
 
     fn rank(&mut self) -> u64 {
-        let u = self.rng.unit();
+        let u = self.rng.f64();
         let uz = u * Self::ZETA_DRAWN;
         if uz < 1.0 {
             return 0;
@@ -149,11 +125,5 @@ mod tests {
         // The most popular of YCSB's items takes 1 / zeta = 3.8 % of the draws.
         assert!((3_000..6_000).contains(&counts[0]), "{}", counts[0]);
         assert!(counts[0] > 20 * counts[500]);
-    }
-
-    #[test]
-    fn equal_seeds_give_equal_numbers() {
-        let (mut a, mut b) = (Rng::new(5), Rng::new(5));
-        assert!((0..100).all(|_| a.below(77) == b.below(77)));
     }
 }

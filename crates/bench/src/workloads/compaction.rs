@@ -4,12 +4,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
+
 use super::get::checked_get;
 use super::phase::{Phase, Plan};
 use super::{Bench, Message, Say};
 use crate::Result;
 use crate::metrics::Figures;
-use crate::random::Rng;
 use crate::stores::{Durability, Store};
 
 /// Measures how much a compaction takes away from gets and sets.
@@ -94,8 +95,8 @@ fn pair(bench: &Bench<'_>, store: &dyn Store, go: &AtomicBool) -> Result<(Phase,
 }
 
 fn reader<'a>(bench: &'a Bench<'_>, store: &'a dyn Store) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key) = (Rng::new(3), Vec::new());
-    move |_| checked_get(bench, store, rng.below(bench.keys), &mut key)
+    let (mut rng, mut key) = (Rng::with_seed(3), Vec::new());
+    move |_| checked_get(bench, store, rng.u64(..bench.keys), &mut key)
 }
 
 /// Overwrites random keys.
@@ -103,9 +104,9 @@ pub fn writer<'a>(
     bench: &'a Bench<'_>,
     store: &'a dyn Store,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key, mut value) = (Rng::new(4), Vec::new(), Vec::new());
+    let (mut rng, mut key, mut value) = (Rng::with_seed(4), Vec::new(), Vec::new());
     move |n| {
-        let i = rng.below(bench.keys);
+        let i = rng.u64(..bench.keys);
         store.set(bench.data.key(i, &mut key), bench.data.value(i, n as u32, &mut value))?;
         Ok(true)
     }

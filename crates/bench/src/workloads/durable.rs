@@ -4,12 +4,13 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use super::get::checked_get;
 use super::phase::Plan;
 use super::{Bench, Message, Say};
 use crate::Result;
 use crate::machine::synced_append_micros;
-use crate::random::Rng;
 use crate::stores::Durability;
 
 const PROBE: Duration = Duration::from_millis(500);
@@ -22,11 +23,11 @@ pub fn run(bench: &Bench<'_>, writers: usize, say: Say<'_>) -> Result<()> {
         let acknowledged = Mutex::new(Vec::new());
         let plan = Plan::every_op(writers, bench.task.settings.seconds);
         let phase = plan.run(|thread| {
-            let mut rng = Rng::new((run * writers + thread) as u64);
+            let mut rng = Rng::with_seed((run * writers + thread) as u64);
             let (mut key, mut value) = (Vec::new(), Vec::new());
             let (store, acknowledged) = (&store, &acknowledged);
             move |n| {
-                let i = rng.below(bench.keys);
+                let i = rng.u64(..bench.keys);
                 let value = bench.data.value(i, n as u32, &mut value);
                 store.set(bench.data.key(i, &mut key), value)?;
                 if n % 100 == 0 {

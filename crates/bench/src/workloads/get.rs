@@ -1,9 +1,11 @@
 //! Gets over a filled store that has come to rest.
 
+use fastrand::Rng;
+
 use super::phase::{Phase, Plan};
 use super::{Bench, Message, Say};
 use crate::Result;
-use crate::random::{Rng, Zipf};
+use crate::random::Zipf;
 use crate::rows::Pick;
 use crate::stores::{Durability, Store};
 
@@ -68,10 +70,10 @@ pub fn checked_get(
 }
 
 fn chooser(pick: Pick, keys: u64, seed: u64) -> Box<dyn FnMut(u64) -> u64> {
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng::with_seed(seed);
     match pick {
-        Pick::Uniform => Box::new(move |_| rng.below(keys)),
-        Pick::Missing => Box::new(move |_| ABSENT + rng.below(keys)),
+        Pick::Uniform => Box::new(move |_| rng.u64(..keys)),
+        Pick::Missing => Box::new(move |_| ABSENT + rng.u64(..keys)),
         Pick::Zipf => {
             let drawn = zipf_numbers(keys, seed);
             Box::new(move |n| u64::from(drawn[n as usize % DRAWN]))

@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
+
 use super::{Bench, Message, Say};
 use crate::Result;
 use crate::metrics::Figures;
-use crate::random::{Rng, Shuffle};
+use crate::random::Shuffle;
 use crate::stores::{Durability, Pair, Store};
 use crate::usage::Disk;
 
@@ -93,10 +95,10 @@ impl Bench<'_> {
 
     /// Checks a thousand random keys, each to the last byte, and the number of keys.
     pub fn verify(&self, store: &dyn Store, oldest: u32) -> Result<()> {
-        let mut rng = Rng::new(0xc0de);
+        let mut rng = Rng::with_seed(0xc0de);
         let mut key = Vec::new();
         for _ in 0..1000 {
-            let i = rng.below(self.keys);
+            let i = rng.u64(..self.keys);
             let mut good = false;
             let found = store.get(self.data.key(i, &mut key), &mut |value| {
                 let version = crate::data::Data::version(value);

@@ -1,10 +1,11 @@
 //! Counts of the keys in a range, and entries found by their rank. Stores that cannot do this read
 //! the keys in between.
 
+use fastrand::Rng;
+
 use super::phase::Plan;
 use super::{Bench, Say};
 use crate::Result;
-use crate::random::Rng;
 
 /// Measures counts of ranges with `length` keys.
 pub fn count(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
@@ -12,10 +13,10 @@ pub fn count(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
     let store = bench.open_filled()?;
     bench.repeat(say, |seconds, run| {
         let phase = Plan::sampled(1, seconds).run(|_| {
-            let (mut rng, mut from, mut to) = (Rng::new(run), Vec::new(), Vec::new());
+            let (mut rng, mut from, mut to) = (Rng::with_seed(run), Vec::new(), Vec::new());
             let store = &store;
             move |_| {
-                let first = rng.below(bench.keys - length + 1);
+                let first = rng.u64(..=bench.keys - length);
                 let from = bench.data.key(first, &mut from);
                 let counted = store.count(from, bench.data.key(first + length, &mut to))?;
                 if counted != length {
@@ -34,10 +35,10 @@ pub fn nth(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open_filled()?;
     bench.repeat(say, |seconds, run| {
         let phase = Plan::sampled(1, seconds).run(|_| {
-            let mut rng = Rng::new(run);
+            let mut rng = Rng::with_seed(run);
             let store = &store;
             move |_| {
-                let rank = rng.below(bench.keys);
+                let rank = rng.u64(..bench.keys);
                 let mut good = false;
                 store.nth(rank, &mut |value| good = bench.data.matches(rank, value))?;
                 if !good {

@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
+use fastrand::Rng;
+
 use super::get::checked_get;
 use super::overwrite::ROUNDS;
 use super::{Bench, Message, Say};
 use crate::Result;
-use crate::random::Rng;
 use crate::stores::{Durability, Store};
 use crate::usage::{Cpu, evict};
 
@@ -24,10 +25,10 @@ pub fn prepare(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
 pub fn write_until_killed(bench: &Bench<'_>, store: &dyn Store, say: Say<'_>) -> Result<()> {
     store.sync()?;
     say(&Message::Ready);
-    let mut rng = Rng::new(1);
+    let mut rng = Rng::with_seed(1);
     let (mut key, mut value) = (Vec::new(), Vec::new());
     loop {
-        let i = rng.below(bench.keys);
+        let i = rng.u64(..bench.keys);
         let value = bench.data.value(i, ROUNDS + 1, &mut value);
         store.set(bench.data.key(i, &mut key), value)?;
     }

@@ -1,11 +1,12 @@
 //! Scans: a number of entries in the order of their keys, starting at a random key.
 
+use fastrand::Rng;
+
 use super::compaction::writer;
 use super::phase::{Phase, Plan};
 use super::{Bench, Say};
 use crate::Result;
 use crate::metrics::Figures;
-use crate::random::Rng;
 use crate::stores::{Direction, Durability, NO_COMPACTION, Store};
 use crate::usage::evict;
 
@@ -112,9 +113,9 @@ fn scanner<'a>(
     scan: Scan,
     seed: u64,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key) = (Rng::new(seed), Vec::new());
+    let (mut rng, mut key) = (Rng::with_seed(seed), Vec::new());
     move |_| {
-        let smallest = rng.below(bench.keys - scan.length + 1);
+        let smallest = rng.u64(..=bench.keys - scan.length);
         scan.read(bench, store, smallest, &mut key)?;
         Ok(true)
     }

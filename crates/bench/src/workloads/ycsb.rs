@@ -1,10 +1,11 @@
 //! YCSB's mixes of gets and sets over popular keys. A set writes the whole value.
 
+use fastrand::Rng;
+
 use super::get::{checked_get, zipf_numbers};
 use super::phase::{Phase, Plan};
 use super::{Bench, Message, Say};
 use crate::Result;
-use crate::random::Rng;
 use crate::stores::{Durability, Store};
 
 /// Measures a mix in which `reads` of a hundred operations are gets.
@@ -34,11 +35,11 @@ pub fn phase(
     let phase = plan.run(|thread| {
         let seed = (run * plan.threads + thread) as u64;
         let drawn = zipf_numbers(bench.keys, seed);
-        let mut rng = Rng::new(!seed);
+        let mut rng = Rng::with_seed(!seed);
         let (mut key, mut value) = (Vec::new(), Vec::new());
         move |n| {
             let i = u64::from(drawn[n as usize % drawn.len()]);
-            if rng.below(100) < reads {
+            if rng.u64(..100) < reads {
                 return checked_get(bench, store, i, &mut key);
             }
             let value = bench.data.value(i, n as u32, &mut value);

@@ -6,12 +6,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use fastrand::Rng;
+
 use super::get::zipf_numbers;
 use super::phase::Plan;
 use super::{Bench, Say};
 use crate::Result;
 use crate::data::Data;
-use crate::random::{Rng, Shuffle};
+use crate::random::Shuffle;
 use crate::stores::{Direction, Durability, Store};
 
 const SCANS: u64 = 95;
@@ -50,12 +52,12 @@ fn mix<'a>(
     seed: u64,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
     let popular = zipf_numbers(bench.keys, seed);
-    let mut rng = Rng::new(!seed);
+    let mut rng = Rng::with_seed(!seed);
     let (mut key, mut value) = (Vec::new(), Vec::new());
     move |n| {
-        if rng.below(100) < SCANS {
+        if rng.u64(..100) < SCANS {
             let first = 2 * u64::from(popular[n as usize % popular.len()]);
-            checked_scan(bench, store, first, 1 + rng.below(LONGEST_SCAN), &mut key)?;
+            checked_scan(bench, store, first, rng.u64(1..=LONGEST_SCAN), &mut key)?;
         } else {
             let i = new_keys.next();
             store.set(bench.data.key(i, &mut key), bench.data.value(i, 0, &mut value))?;

@@ -83,13 +83,9 @@ fn slot(client: usize, number: u64) -> String {
 /// The value that is set under a key with a number: both, and bytes that follow from them.
 fn value(key: &str, number: u64) -> Vec<u8> {
     let mut value = format!("{key} {number} ").into_bytes();
-    let mut state = key.bytes().fold(number + 1, |state, byte| state * 31 + u64::from(byte));
-    for _ in 0..number * 37 % 900 {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        value.push(state as u8);
-    }
+    let seed = key.bytes().fold(number, |seed, byte| seed * 31 + u64::from(byte));
+    let mut random = fastrand::Rng::with_seed(seed);
+    value.extend((0..number * 37 % 900).map(|_| random.u8(..)));
     value
 }
 

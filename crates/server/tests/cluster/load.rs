@@ -201,17 +201,18 @@ struct Worker {
 impl Worker {
     fn run(mut self, pause: Duration) {
         let mut turn = self.number;
+        let mut random = fastrand::Rng::with_seed(self.number);
         while !self.stop.load(Ordering::SeqCst) {
             // No two clients ever write the same value.
             turn += 1000;
-            let mixed = turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-            let (key, request) = match mixed % 8 {
-                0 | 1 => (register(mixed / 8), Request::Set(turn)),
-                2..4 => (register(mixed / 8), Request::Read),
-                4 => (register(mixed / 8), Request::Remove),
-                5 => (register(mixed / 8), Request::Claim(turn)),
-                6 => (counter(mixed / 8), Request::Add(1)),
-                _ => (counter(mixed / 8), Request::Read),
+            let choice = random.u64(..);
+            let (key, request) = match random.u8(..8) {
+                0 | 1 => (register(choice), Request::Set(turn)),
+                2..4 => (register(choice), Request::Read),
+                4 => (register(choice), Request::Remove),
+                5 => (register(choice), Request::Claim(turn)),
+                6 => (counter(choice), Request::Add(1)),
+                _ => (counter(choice), Request::Read),
             };
             self.ask(key, request);
             std::thread::sleep(pause);

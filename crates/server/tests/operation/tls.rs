@@ -203,8 +203,8 @@ fn an_expired_certificate_is_shown_all_the_same() {
 fn large_values_go_both_ways() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let mut redis = secure.redis(None);
-    let value: Vec<u8> =
-        (0..10 << 20).map(|n: u32| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let mut value = vec![0; 10 << 20];
+    fastrand::Rng::with_seed(1).fill(&mut value);
     for _ in 0..3 {
         redis.set::<_, _, ()>("large", &value).unwrap();
         assert!(redis.get::<_, Vec<u8>>("large").unwrap() == value);
