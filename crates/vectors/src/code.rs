@@ -79,11 +79,15 @@ impl Coder {
     }
 
     /// The distance by which the graph is built. It is a squared metric, as pruning requires.
-    /// `None` means that the codes are equal.
+    /// `None` means that the codes stand for the same vector.
     #[inline]
     pub fn separation(&self, a: Code<'_>, b: Code<'_>) -> Option<f32> {
         let digits = self.product(a.digits, b.digits);
         if a.squares == b.squares && a.scale == b.scale && digits == f64::from(a.squares as f32) {
+            return None;
+        }
+        // The scale of a tiny vector rounds to zero, so its digits do not matter.
+        if a.scale == 0.0 && b.scale == 0.0 {
             return None;
         }
         let product = a.scale * b.scale * digits;

@@ -143,6 +143,21 @@ fn distances_follow_their_definitions() {
 }
 
 #[test]
+fn vectors_without_length_can_be_overwritten() {
+    let mut rng = Rng::with_seed(1);
+    for metric in METRICS {
+        let mut model = Model::new(4, metric, GRAPH);
+        for round in 0..600 {
+            let magnitude = rng.choice([0.0, 1e-45, 1e-45, 1.0]).unwrap();
+            let vector = uniform(&mut rng, 4).into_iter().map(|x| x * magnitude).collect();
+            model.set(round % 100, vec![vector]);
+            model.finish_work();
+        }
+        model.assert_exact(&probe(&[1.0; 4], None), 100);
+    }
+}
+
+#[test]
 fn bounds_hold_for_all_magnitudes() {
     let mut rng = Rng::with_seed(1);
     let magnitudes = [0.0, 3e-45, 1e-42, 1e-38, 1e-20, 1e-3, 1.0, 1.0, 1e4, 1e19, f32::MAX];
