@@ -1,6 +1,6 @@
 //! Splits text into words, and finds their stems.
 
-use rust_stemmers::{Algorithm, Stemmer};
+use frostem::{Algorithm, Stemmer};
 
 use crate::error::{Result, SearchError, invalid, quoted};
 
@@ -17,7 +17,8 @@ const LANGUAGES: &[(&str, Algorithm)] = &[
     // For the Latin words in a Chinese text.
     ("chinese", Algorithm::English),
     ("danish", Algorithm::Danish),
-    ("dutch", Algorithm::Dutch),
+    // The algorithm that had the name `dutch` before Snowball 3.
+    ("dutch", Algorithm::DutchPorter),
     ("finnish", Algorithm::Finnish),
     ("french", Algorithm::French),
     ("german", Algorithm::German),
@@ -70,7 +71,7 @@ impl Language {
 
     /// The stem of a word in lower case.
     pub fn stem(self, word: &[u8]) -> Vec<u8> {
-        let stemmer = Stemmer::create(LANGUAGES[usize::from(self.0)].1);
+        let stemmer = Stemmer::new(LANGUAGES[usize::from(self.0)].1);
         match str::from_utf8(word) {
             // The time of some stemmers grows with the square of the length.
             Ok(word) if word.len() <= 64 => stemmer.stem(word).into_owned().into_bytes(),
@@ -156,6 +157,42 @@ mod tests {
         let text = "Über-all,\nsnake_case a\\-B 3.14 \\";
         let found: Vec<_> = words(text.as_bytes(), Language::default()).collect();
         assert_eq!(found, ["über", "all", "snake_case", "a-b", "3", "14"].map(str::as_bytes));
+    }
+
+    #[test]
+    fn a_stemmer_may_shorten_a_word_twice() {
+        let greek = Language::parse(b"greek").unwrap();
+        assert_eq!(String::from_utf8(greek.stem("αντίθετε".as_bytes())).unwrap(), "ανετ");
+    }
+
+    /// Stemmers keep byte offsets while they change a word. So the words have several affixes, and
+    /// characters of each length.
+    #[test]
+    fn no_word_makes_a_stemmer_panic() {
+        const LATIN: &str = "a e i o u y b d g k l m n r s t ä å ã ç é ë î ı ö ø ő ş ș ü ß ' qu ij \
+            ed en er es ing ies heit ung lig ement ación mente ção issä nak ului ler ki dır";
+        let mut random = fastrand::Rng::with_seed(1);
+        for (name, _) in LANGUAGES {
+            let parts = match *name {
+                "arabic" => "ال وال بال لل ف و س ي ت ن ا أ آ ؤ ة ـ ﻻ ها هم كما ون ات تما كتب",
+                "greek" => {
+                    "α ά ε η ι ο ς ν τ θ ρ αντί ετε αμε ανε ουσα ηκα ιζα ματα ιστε οντας αδες"
+                }
+                "russian" => "а е ё и о я ь н в т ся ость ейш ами ого ующ вши ила ешь",
+                "tamil" => "அ எ வ க ட ம ன ் ா ி ு ை கள் ங்கள் உம் ும் ில் க்கு கிற த்த",
+                _ => LATIN,
+            };
+            let parts: Vec<&str> = parts.split(' ').chain(["1", "é", "用", "😀"]).collect();
+            let language = Language::parse(name.as_bytes()).unwrap();
+            let mut stemmed = 0;
+            for _ in 0..2000 {
+                let length = random.usize(..7);
+                let word: String =
+                    (0..length).map(|_| parts[random.usize(..parts.len())]).collect();
+                stemmed += usize::from(language.stem(word.as_bytes()) != word.as_bytes());
+            }
+            assert!(stemmed >= 100, "the words reach too few rules of {name}: {stemmed}");
+        }
     }
 
     #[test]
