@@ -41,7 +41,7 @@ use crate::consumers;
 use crate::error::{Error, Result};
 use crate::memory_budget;
 use crate::psync::replica;
-use crate::rdb_files::{self, Found, LoadError, own_files, schedule};
+use crate::rdb_files::{self, Found, LoadError, divergence, own_files, schedule};
 use crate::replacement;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
@@ -176,7 +176,8 @@ pub fn start_node_on(
 ) -> Result<Running> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
-    own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;
+    let earlier =
+        divergence::resolve(&config, sources).map_err(|error| Error::OldData(error.to_string()))?;
     if config.cluster == Switch::Yes {
         refuse_old_data(&config, sources, &directory)?;
     }
@@ -201,6 +202,7 @@ pub fn start_node_on(
     } else {
         rdb_files::find(&config, sources, &directory).map_err(old_data)?
     };
+    let found = found.map(|found| Found { earlier, ..found });
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
             server.loading.begin(found.bytes());

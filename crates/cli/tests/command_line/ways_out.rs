@@ -327,6 +327,17 @@ fn check_all_ways(sizes: &[Size]) {
 }
 
 #[test]
+fn a_server_starts_beside_the_rdb_file_that_was_imported() {
+    let place = Place::new();
+    place.text(&["set", "own", "1"]);
+    place.write("store/dump.rdb", b"REDIS0010\0\x05there\x012\xff\0\0\0\0\0\0\0\0");
+    place.text(&["import", "store/dump.rdb"]);
+    let mut node = Node::start(place);
+    assert_eq!(bytes(run(&mut node.client, "GET own")), b"1");
+    assert_eq!(bytes(run(&mut node.client, "GET there")), b"2");
+}
+
+#[test]
 fn each_way_out_keeps_everything() {
     check_all_ways(&[Size::Small, Size::Large]);
 }

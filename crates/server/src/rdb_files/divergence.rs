@@ -1,91 +1,189 @@
-//! Stops the start if both this server and a Redis have written in the directory, as when a Redis has continued
-//! from an outdated RDB file after a crash of this server.
+//! Decides at a start whether the store or the files beside it have the data.
 //!
-//! Each start notes a fingerprint of the files that a Redis wrote. Unlike the time of a file, it survives a copy
-//! of the volume.
+//! A file is *unknown* if it is not among the store's [`KnownFiles`]: a backup that was put back,
+//! or a file that a Redis has written since. The first row that matches decides:
+//!
+//! | unknown files | server | store | verdict |
+//! |---|---|---|---|
+//! | none | any | any | **continue** with the store |
+//! | some | a node, or a replica | any | **refuse**: its data comes from other servers |
+//! | a load would read none of them | single | any | **refuse**: `appendonly` chooses other files |
+//! | some | single | empty, or saved at its last stop | **load** them; the store is moved aside |
+//! | some | single | may have writes that no file had | **refuse** |
+//!
+//! Invariants:
+//! - A refusal changes nothing in the directory.
+//! - The last file that the store wrote is known after any crash, so it never replaces later writes.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the files belong to Redis, and are no part of the store"
 )]
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
-use aryavarth_settings::{Config, Switch};
-use xxhash_rust::xxh3::xxh3_64;
+use aryavarth::{Error, KvStore, Options, SEGMENTS, StoreAccess};
+use aryavarth_cluster::clock;
+use aryavarth_exit::known_files::{KnownFiles, fingerprint};
+use aryavarth_settings::{Config, HANDOVER, Sources, Switch};
 
-use super::found::MARK;
-use super::own_files::{foreign_files, replace};
+use super::found::{MARK, files_to_load, sync_directory};
+use super::own_files::{Header, files_with_data, hand_over};
+use super::save::dump_path;
 
-/// Has a line for each file of a Redis that the store has superseded.
+/// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.
 pub(super) const SEEN: &str = "redis-files-seen";
-/// Number of bytes at each end of a file in its fingerprint. An RDB file ends with a checksum of all others.
-const SAMPLE: u64 = 4096;
 
-/// Notes that the store supersedes the present files of a Redis.
+enum Verdict {
+    Continue,
+    Load,
+    /// With the steps after which the unknown files are loaded.
+    Refuse(String),
+}
+
+/// A store that has made room for the load of unknown files.
+pub(crate) struct EarlierStore {
+    directory: PathBuf,
+    folder: PathBuf,
+    was_handed_over: bool,
+}
+
+impl EarlierStore {
+    fn move_aside(directory: &Path) -> io::Result<EarlierStore> {
+        let now = clock::wall().as_millis();
+        let folder = directory.join(format!("{SEGMENTS}-before-redis-{now}"));
+        fs::rename(directory.join(SEGMENTS), &folder)?;
+        sync_directory(&folder)?;
+        let was_handed_over = directory.join(HANDOVER).exists();
+        Ok(EarlierStore { directory: directory.to_owned(), folder, was_handed_over })
+    }
+
+    /// Called after a failed load, when its store and its mark are gone.
+    pub(super) fn move_back(&self) -> io::Result<()> {
+        fs::rename(&self.folder, self.directory.join(SEGMENTS))?;
+        sync_directory(&self.folder)?;
+        if self.was_handed_over { hand_over(&self.directory) } else { Ok(()) }
+    }
+}
+
+/// Carries out the verdict. Returns the store if it was moved aside.
+///
+/// # Errors
+/// If the directory cannot be changed, or the operator must choose. The text says how.
+pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<Option<EarlierStore>> {
+    let mut earlier = None;
+    // If the directory cannot be read, opening the store says why. An interrupted load begins again.
+    if let Ok(Some(store)) = KvStore::folder(&OsDisk::new(), &config.dir)
+        && !config.dir.join(MARK).exists()
+    {
+        let unknown = unknown_files(config)?;
+        let names: Vec<String> = unknown.iter().map(|file| file.display().to_string()).collect();
+        let files = names.join(", ");
+        match decide(config, sources, &store, &unknown)? {
+            Verdict::Continue => {}
+            Verdict::Load => {
+                let kept = earlier.insert(EarlierStore::move_aside(&config.dir)?).folder.display();
+                tracing::warn!(files, %kept, "new files replace the data: the earlier store is kept");
+            }
+            Verdict::Refuse(steps) => {
+                return Err(io::Error::other(format!(
+                    "the store and the files beside it have diverged, and each may have writes that the \
+                     other lacks: the store has neither saved last nor loaded {files}. Nothing was \
+                     changed. To continue with the store, move these files to another directory. To \
+                     load them instead, {steps}"
+                )));
+            }
+        }
+    }
+    let note = config.dir.join(HANDOVER);
+    if note.exists() {
+        fs::remove_file(&note)?;
+        sync_directory(&note)?;
+    }
+    Ok(earlier)
+}
+
+/// The table of this module.
+fn decide(
+    config: &Config,
+    sources: &Sources,
+    folder: &Path,
+    unknown: &[PathBuf],
+) -> io::Result<Verdict> {
+    let store = folder.display();
+    if unknown.is_empty() {
+        return Ok(Verdict::Continue);
+    }
+    if config.cluster == Switch::Yes {
+        let steps = "start a single server on them in a new directory, and `migrate` from it";
+        return Ok(Verdict::Refuse(steps.to_owned()));
+    }
+    if config.replicaof.is_some() {
+        return Ok(Verdict::Refuse("start without `replicaof`".to_owned()));
+    }
+    // After a crash, the manifest is marked as outdated, and a load would read nothing.
+    let loaded = files_to_load(config, sources, &config.dir).unwrap_or_default();
+    if !unknown.iter().any(|file| loaded.contains(file)) {
+        return Ok(Verdict::Refuse(match unknown.contains(&dump_path(config)) {
+            true => format!("move {store} and the append-only files to another directory"),
+            false => format!("move {store} to another directory, and set `appendonly yes`"),
+        }));
+    }
+    let is_empty = |store: KvStore| store.keyspaces().iter().all(|keyspace| keyspace.len == 0);
+    let is_saved = config.dir.join(HANDOVER).exists();
+    // The folder of a converted KVS1 store may also have the logs of other programs.
+    if folder.ends_with(SEGMENTS) && (is_saved || read_store(config)?.is_some_and(is_empty)) {
+        return Ok(Verdict::Load);
+    }
+    Ok(Verdict::Refuse(format!("move {store} to another directory")))
+}
+
+fn unknown_files(config: &Config) -> io::Result<Vec<PathBuf>> {
+    let known = KnownFiles::read(&config.dir)?;
+    let mut files = files_with_data(config);
+    files.retain(|file| known.relation(file).is_none());
+    if !files.is_empty()
+        && let Ok(seen) = fs::read_to_string(config.dir.join(SEEN))
+    {
+        files.retain(|file| !fingerprint(file).is_ok_and(|it| seen.lines().any(|line| line == it)));
+        // That list lacks the store's own files. None of them is ahead of the store.
+        if let Some(last) = read_store(config)?.map(|store| store.last_version()) {
+            files.retain(|file| Header::of(file).sequence.is_none_or(|saved| saved > last));
+        }
+    }
+    Ok(files)
+}
+
+/// `None` if the store is unreadable, which is a usual reason to put a backup back.
+fn read_store(config: &Config) -> io::Result<Option<KvStore>> {
+    match KvStore::open_with(&config.dir, Options::default().access(StoreAccess::ReadOnly)) {
+        Err(error @ Error::Locked { .. }) => Err(io::Error::other(error)),
+        opened => Ok(opened.ok()),
+    }
+}
+
+/// Notes that the store supersedes the present files.
 pub(super) fn note_files(config: &Config) {
     let note = || {
-        let files = foreign_files(config);
-        let lines = files.iter().map(|file| fingerprint(file)).collect::<io::Result<String>>()?;
-        let path = config.dir.join(SEEN);
-        let is_noted = fs::read_to_string(&path).is_ok_and(|noted| noted == lines);
-        if is_noted { Ok(()) } else { replace(&path, &lines) }
+        let files = files_with_data(config);
+        let mut known = KnownFiles::read(&config.dir)?;
+        // Another server may use this directory in turn, with other names for its files.
+        known.forget_all_but(&files);
+        for file in &files {
+            if config.replicaof.is_some() && known.relation(file).is_none() {
+                let file = file.display();
+                tracing::warn!(%file, "file not loaded: a replica gets its data from its source");
+            }
+            known.supersede(file)?;
+        }
+        known.write()?;
+        let seen = config.dir.join(SEEN);
+        if seen.exists() { fs::remove_file(seen) } else { Ok(()) }
     };
     if let Err(error) = note() {
         tracing::warn!(%error, "files of Redis not noted: the next start may ask to move them away");
     }
-}
-
-/// # Errors
-/// If a Redis has written files that the store does not know. The text says how to choose.
-pub(super) fn refuse(config: &Config) -> io::Result<()> {
-    // If the directory cannot be read, opening the store says why.
-    let Ok(Some(store)) = KvStore::folder(&OsDisk::new(), &config.dir) else { return Ok(()) };
-    if config.dir.join(MARK).exists() {
-        return Ok(());
-    }
-    let mut files = foreign_files(config);
-    match fs::read_to_string(config.dir.join(SEEN)) {
-        Ok(seen) => files.retain(|file| fingerprint(file).is_ok_and(|line| !seen.contains(&line))),
-        // The command line or an earlier release has created the store.
-        Err(_) => {
-            let stored = fs::read_dir(&store)?.filter_map(|entry| Some(entry.ok()?.path()));
-            let modified = |path: &PathBuf| fs::metadata(path).and_then(|it| it.modified()).ok();
-            let last_use = stored.filter_map(|path| modified(&path)).max();
-            files.retain(|file| modified(file) > last_use);
-        }
-    }
-    if files.is_empty() {
-        return Ok(());
-    }
-    let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let (files, store) = (files.join(", "), store.display());
-    let load = match config.cluster {
-        Switch::No => format!("move {store} to another directory"),
-        Switch::Yes => format!(
-            "start a single server on a copy of this directory without {store}, and `migrate` from it"
-        ),
-    };
-    Err(io::Error::other(format!(
-        "the store and the files of a Redis have diverged, and each may have writes that the other lacks: \
-         another program wrote {files}. To continue with the store, move these files to another directory. To \
-         continue with the data of Redis, {load}"
-    )))
-}
-
-/// One line, with the length and a hash of both ends.
-fn fingerprint(path: &Path) -> io::Result<String> {
-    let file = File::open(path)?;
-    let length = file.metadata()?.len();
-    let sample = length.min(SAMPLE);
-    let mut ends = vec![0; 2 * sample as usize];
-    let (first, last) = ends.split_at_mut(sample as usize);
-    file.read_exact_at(first, 0)?;
-    file.read_exact_at(last, length - sample)?;
-    Ok(format!("{:016x} {length}\n", xxh3_64(&ends)))
 }

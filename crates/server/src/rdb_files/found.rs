@@ -16,8 +16,9 @@ use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_values::append_only::files_of_manifest;
 use rustix::fs::{FlockOperation, flock};
 
+use super::divergence::EarlierStore;
 use super::load::LoadError;
-use super::own_files::is_own;
+use super::own_files::is_of_redis;
 
 /// Its presence means that a load has begun and not ended.
 pub(super) const MARK: &str = "loading-redis-data";
@@ -29,6 +30,8 @@ const EXPLANATION: &str = "A server is loading the data of a Redis from this dir
 pub(crate) struct Found {
     pub files: Vec<PathBuf>,
     pub mark: Mark,
+    /// The store that the files replace.
+    pub earlier: Option<EarlierStore>,
 }
 
 impl Found {
@@ -39,7 +42,10 @@ impl Found {
     pub fn abandon(&self) -> Result<(), LoadError> {
         let path = self.mark.path();
         remove_store(path.parent().unwrap_or(path))?;
-        self.mark.clear().map_err(|source| LoadError::Io { path: path.to_owned(), source })
+        let failed = |source| LoadError::Io { path: path.to_owned(), source };
+        // First, as a start that finds the mark removes the store.
+        self.mark.clear().map_err(failed)?;
+        self.earlier.iter().try_for_each(EarlierStore::move_back).map_err(failed)
     }
 
     /// The length of all files.
@@ -91,8 +97,6 @@ impl Mark {
 /// Finds the data to load: at the first start, or if an earlier load was interrupted. Then the store is removed,
 /// and the mark is set.
 ///
-/// If there are an RDB file and an append-only file, `appendonly` chooses between them, as in Redis.
-///
 /// # Errors
 /// [`LoadError`].
 pub(crate) fn find(
@@ -111,32 +115,35 @@ pub(crate) fn find(
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
-    let rdb_file = directory.join(config.dbfilename.as_str());
-    let append_only = append_only(config, directory)?;
-    // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
-    let is_on = config.given_appendonly().map_or(sources.redis.is_none(), |it| it == Switch::Yes);
-    let files = match (rdb_file.is_file(), append_only.is_empty()) {
-        (false, true) => Vec::new(),
-        (true, true) => vec![rdb_file],
-        // A Redis without `appendonly` has continued after a shutdown of this server.
-        (true, false) if !is_own(&rdb_file) && append_only.iter().all(|file| is_own(file)) => {
-            vec![rdb_file]
-        }
-        (true, false) if !is_on => {
-            let ignored = append_only[0].display();
-            tracing::warn!(loaded = %rdb_file.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
-            vec![rdb_file]
-        }
-        (_, false) => append_only,
-    };
+    let files = files_to_load(config, sources, directory)?;
+    if let Some(ignored) = append_only(config, directory)?.iter().find(|it| !files.contains(it)) {
+        let ignored = ignored.display();
+        tracing::warn!(%ignored, "append-only file ignored: `appendonly yes` is not set, or the RDB file is newer");
+    }
     match (files.is_empty(), mark) {
         (true, Some(mark)) => {
             mark.clear().map(|()| None).map_err(|source| failed(&mark_path, source))
         }
         (true, None) => Ok(None),
-        (false, Some(mark)) => Ok(Some(Found { files, mark })),
-        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)? })),
+        (false, Some(mark)) => Ok(Some(Found { files, mark, earlier: None })),
+        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)?, earlier: None })),
     }
+}
+
+/// If there are an RDB file and an append-only file, `appendonly` chooses between them, as in Redis.
+pub(super) fn files_to_load(
+    config: &Config,
+    sources: &Sources,
+    directory: &Path,
+) -> Result<Vec<PathBuf>, LoadError> {
+    let rdb_file = directory.join(config.dbfilename.as_str());
+    let append_only = append_only(config, directory)?;
+    // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
+    let is_on = config.given_appendonly().map_or(sources.redis.is_none(), |it| it == Switch::Yes);
+    // A Redis without `appendonly` has continued after a shutdown of this server.
+    let is_newer = is_of_redis(&rdb_file) && !append_only.iter().any(|file| is_of_redis(file));
+    let loads_rdb_file = rdb_file.is_file() && (append_only.is_empty() || !is_on || is_newer);
+    Ok(if loads_rdb_file { vec![rdb_file] } else { append_only })
 }
 
 /// Removes the store that an interrupted load has created, but no files of another program.

@@ -9,12 +9,13 @@
 //! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
 //!
 //! Invariants:
-//! - Files that a Redis wrote are never lost: `own_files` keeps them before they are replaced.
+//! - Files that this store did not write are never lost: `own_files` keeps them before they are replaced.
+//! - A file that appears beside a store is loaded, or stops the start: `divergence` decides.
 //! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
 //!   a start that finds it begins again with an empty store.
 
 mod applier;
-mod divergence;
+pub(crate) mod divergence;
 mod dump;
 mod found;
 mod load;

@@ -1,13 +1,12 @@
-//! Keeps a Redis from loading outdated files in the directory of the server, and keeps the files that a
-//! Redis wrote.
+//! Keeps a Redis from loading outdated files in the directory of the server, and keeps the files that this
+//! store did not write.
 //!
 //! ```text
 //!  append-only files ─ start ─▶ a line in the manifest that Redis refuses
 //!                    ─ graceful shutdown ─▶ a new manifest, with the RDB file as its base
-//!  changed by a Redis after that ─ next start ─▶ the store is moved aside, and the files are loaded
 //! ```
 //!
-//! A file of Redis may have what the store lacks, such as values that the load has skipped. So it gets a
+//! Such a file may have what the store lacks, such as values that the load has skipped. So it gets a
 //! second name in `redis-originals/` before it is replaced.
 
 #![allow(
@@ -19,8 +18,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use aryavarth::{SEGMENTS, Sequence};
+use aryavarth::Sequence;
 use aryavarth_cluster::clock;
+use aryavarth_exit::known_files::{KnownFiles, Relation};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, HANDOVER, Switch};
 use aryavarth_topology::Mode;
@@ -51,7 +51,7 @@ pub(super) enum Lineage {
 /// What the start of an RDB file says of its origin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Header {
-    /// The last write of the store that the file has. `None` if another program wrote it.
+    /// The last write that the file has of the store that wrote it. `None` if another program wrote it.
     pub sequence: Option<Sequence>,
     pub lineage: Lineage,
 }
@@ -78,13 +78,24 @@ impl Header {
     }
 }
 
-/// Whether an RDB file or an append-only file has nothing that another program wrote.
-pub(crate) fn is_own(path: &Path) -> bool {
-    let length = fs::metadata(path).map(|file| file.len()).ok();
-    let is_notice = || fs::read(path).is_ok_and(|text| text == OUTDATED.as_bytes());
-    length == Some(0)
-        || length == Some(OUTDATED.len() as u64) && is_notice()
-        || Header::of(path).sequence.is_some()
+fn has_data(path: &Path) -> bool {
+    match fs::metadata(path).map(|file| file.len()) {
+        Ok(0) => false,
+        Ok(length) if length == OUTDATED.len() as u64 => {
+            !fs::read(path).is_ok_and(|text| text == OUTDATED.as_bytes())
+        }
+        _ => true,
+    }
+}
+
+/// Whether an RDB file or an append-only file has data that no Aryavarth has saved.
+pub(super) fn is_of_redis(path: &Path) -> bool {
+    has_data(path) && Header::of(path).sequence.is_none()
+}
+
+/// Whether this store has written the file.
+pub(super) fn is_own(config: &Config, file: &Path) -> bool {
+    KnownFiles::read(&config.dir).is_ok_and(|known| known.relation(file) == Some(Relation::Written))
 }
 
 /// The RDB file and the append-only files that exist, without the manifest.
@@ -96,9 +107,8 @@ fn data_files(config: &Config) -> Vec<PathBuf> {
     files
 }
 
-/// The files with data that another program wrote.
-pub(super) fn foreign_files(config: &Config) -> Vec<PathBuf> {
-    data_files(config).into_iter().filter(|file| !is_own(file)).collect()
+pub(super) fn files_with_data(config: &Config) -> Vec<PathBuf> {
+    data_files(config).into_iter().filter(|file| has_data(file)).collect()
 }
 
 pub(super) fn lineage(config: &Config) -> Lineage {
@@ -107,10 +117,12 @@ pub(super) fn lineage(config: &Config) -> Lineage {
     if is_valkey { Lineage::Valkey } else { Lineage::Redis }
 }
 
-/// Called before the RDB file is replaced.
-pub(super) fn keep_original_dump(config: &Config) -> io::Result<()> {
-    let path = dump_path(config);
-    if path.is_file() && !is_own(&path) { keep(config, &[path]).map(drop) } else { Ok(()) }
+/// Gives a complete and synced RDB file of this store the name `target`.
+pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
+    if target.is_file() && has_data(target) && !is_own(config, target) {
+        keep(config, &[target.to_owned()])?;
+    }
+    KnownFiles::read(&config.dir)?.rename(written, target)
 }
 
 /// Whether a Redis that is started here may look for append-only files.
@@ -123,37 +135,8 @@ pub(super) fn keeps_append_only(config: &Config) -> bool {
 }
 
 /// Notes that the files for Redis have all data of the store.
-pub(super) fn hand_over(config: &Config) -> io::Result<()> {
-    replace(&config.dir.join(HANDOVER), HANDOVER_TEXT)
-}
-
-/// Moves the store aside if a Redis has continued with its data, so that the files of that Redis are loaded.
-///
-/// # Errors
-/// If the directory cannot be changed, or a Redis has continued without all data of the store.
-pub(crate) fn take_back(config: &Config) -> io::Result<()> {
-    let (note, store) = (config.dir.join(HANDOVER), config.dir.join(SEGMENTS));
-    if !note.exists() {
-        return divergence::refuse(config);
-    }
-    if store.exists() && !foreign_files(config).is_empty() {
-        if config.cluster == Switch::Yes {
-            let text = format!(
-                "a Redis has changed the data since this store was used: start a single server here once, or \
-                 move the files of Redis in {} to another directory to keep the store",
-                config.dir.display()
-            );
-            return Err(io::Error::other(text));
-        }
-        let aside =
-            config.dir.join(format!("{SEGMENTS}-before-redis-{}", clock::wall().as_millis()));
-        fs::rename(&store, &aside)?;
-        sync_directory(&aside)?;
-        let store = aside.display();
-        tracing::warn!(%store, "a Redis has continued here: its files are loaded, and the earlier store is kept");
-    }
-    fs::remove_file(&note)?;
-    sync_directory(&note)
+pub(super) fn hand_over(directory: &Path) -> io::Result<()> {
+    replace(&directory.join(HANDOVER), HANDOVER_TEXT)
 }
 
 /// Makes a Redis refuse the append-only files. Called before the first write of a client.
@@ -186,7 +169,7 @@ pub(super) fn renew_append_only(config: &Config) -> io::Result<()> {
     let all = AppendOnly::of(config);
     fs::create_dir_all(&all.folder)?;
     let old = all.files()?;
-    if !old.iter().all(|file| is_own(file)) {
+    if old.iter().any(|file| has_data(file) && !is_own(config, file)) {
         let kept = keep(config, &old)?;
         let manifest = kept.join(all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?);
         replace(&manifest, &all.read_manifest()?.replace(OUTDATED, ""))?;
@@ -195,13 +178,20 @@ pub(super) fn renew_append_only(config: &Config) -> io::Result<()> {
     let number = |file: &PathBuf| file.to_str()?.rsplit('.').nth(2)?.parse::<u64>().ok();
     let next = old.iter().filter_map(number).max().unwrap_or(0).saturating_add(1);
     let [base, later] = ["base.rdb", "incr.aof"].map(|end| format!("{}.{next}.{end}", all.name));
-    link(&dump_path(config), &all.folder.join(&base))?;
+    // With a hard link, `cp` of a backup onto the RDB file would change the base, too.
+    let unfinished = all.folder.join(format!("{}.tmp", all.name));
+    copy(&dump_path(config), &unfinished)?;
+    install(config, &unfinished, &all.folder.join(&base))?;
     create_private(&all.folder.join(&later))?.sync_all()?;
     sync_directory(&all.manifest)?;
     let lines = format!("file {base:?} seq {next} type b\nfile {later:?} seq {next} type i\n");
     replace(&all.manifest, &lines)?;
     tracing::info!(folder = %all.folder.display(), "append-only files renewed for a Redis");
-    old.iter().try_for_each(fs::remove_file)
+    old.iter().try_for_each(fs::remove_file)?;
+    sync_directory(&all.manifest)?;
+    let mut known = KnownFiles::read(&config.dir)?;
+    known.forget_missing();
+    known.write()
 }
 
 struct AppendOnly<'c> {
@@ -252,7 +242,7 @@ impl AppendOnly<'_> {
             replace(&self.manifest, &format!("{OUTDATED}{lines}"))?;
         }
         let single = &self.before_redis_7;
-        if single.is_file() && !is_own(single) {
+        if single.is_file() && has_data(single) {
             keep(config, std::slice::from_ref(single))?;
             replace(single, OUTDATED)?;
         }
@@ -262,29 +252,29 @@ impl AppendOnly<'_> {
 
 /// Gives files of the server's directory a second name in a new folder, and returns that folder.
 fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
-    let kept = config.dir.join(ORIGINALS).join(clock::wall().as_secs().to_string());
+    let originals = config.dir.join(ORIGINALS);
+    let mut folders = (clock::wall().as_secs()..).map(|second| originals.join(second.to_string()));
+    let kept = folders.find(|folder| !folder.exists()).expect("the range has no end");
     for file in files {
-        let copy = kept.join(file.strip_prefix(&config.dir).map_err(io::Error::other)?);
-        fs::create_dir_all(copy.parent().unwrap_or(&kept))?;
-        link(file, &copy)?;
-        copy.ancestors().take_while(|it| *it != config.dir).try_for_each(sync_directory)?;
+        let target = kept.join(file.strip_prefix(&config.dir).map_err(io::Error::other)?);
+        fs::create_dir_all(target.parent().unwrap_or(&kept))?;
+        // Some file systems have no hard links.
+        fs::hard_link(file, &target).or_else(|_| copy(file, &target))?;
+        target.ancestors().take_while(|it| *it != config.dir).try_for_each(sync_directory)?;
     }
     let folder = kept.display();
     tracing::info!(%folder, "files of Redis kept before they are replaced: remove them when you like");
     Ok(kept)
 }
 
-/// Copies the file if the file system has no hard links.
-fn link(file: &Path, copy: &Path) -> io::Result<()> {
-    // A copy onto a link of the same file would empty both.
-    let _ = fs::remove_file(copy);
-    fs::hard_link(file, copy).or_else(|_| {
-        fs::copy(file, copy)?;
-        File::open(copy)?.sync_all()
-    })
+fn copy(file: &Path, target: &Path) -> io::Result<()> {
+    let mut copy = create_private(target)?;
+    let copied = io::copy(&mut File::open(file)?, &mut copy).and_then(|_| copy.sync_all());
+    // A part of the file would keep a full volume full.
+    copied.inspect_err(|_| drop(fs::remove_file(target)))
 }
 
-pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
+fn replace(path: &Path, text: &str) -> io::Result<()> {
     let unfinished = path.with_extension("unfinished");
     let mut file = create_private(&unfinished)?;
     file.write_all(text.as_bytes())?;

@@ -23,7 +23,6 @@ use aryavarth_values::rdb::Format;
 
 use super::dump::Dump;
 use super::dump::Survey;
-use super::found::sync_directory;
 use super::own_files::{self, Header, Lineage};
 use crate::server::Server;
 
@@ -87,9 +86,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         let unlogged = server.checkpoints.unlogged_changes();
         let (dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
         let keys = write_file(&server.data, &dump, unfinished.as_ref(), at_shutdown)?;
-        own_files::keep_original_dump(&config)?;
-        fs::rename(&unfinished, &path)?;
-        sync_directory(&path)?;
+        own_files::install(&config, unfinished.as_ref(), &path)?;
         server.checkpoints.set_saved(dump.sequence, unlogged);
         tracing::info!(file = %path.display(), keys, "RDB file written");
         Ok(())

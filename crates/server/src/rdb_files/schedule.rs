@@ -16,7 +16,7 @@ use aryavarth::Sequence;
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, LiveConfig, SavePoints};
+use aryavarth_settings::{Config, SavePoints};
 use aryavarth_topology::Mode;
 
 use super::own_files::{self, Header};
@@ -49,15 +49,16 @@ pub(crate) fn inherit_save_points(config: &mut Config) {
 pub(crate) fn prepare(server: &Server) {
     let config = server.config.current();
     let path = dump_path(&config);
-    let saved = match Header::of(&path).sequence {
+    let is_own = own_files::is_own(&config, &path);
+    let saved = match Header::of(&path).sequence.filter(|_| is_own) {
         Some(sequence) => sequence,
-        None if path.exists() || has_points(&server.config) => Sequence(0),
+        None if path.exists() || !config.save.is_empty() => Sequence(0),
         None => server.data.store.last_version(),
     };
     server.checkpoints.set_saved(saved, 0);
     // Otherwise a server that restarts often would never reach a point.
     let written = path.metadata().and_then(|file| file.modified()).ok();
-    let written = written.filter(|_| own_files::is_own(&path));
+    let written = written.filter(|_| is_own);
     if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
@@ -88,8 +89,11 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     }
 }
 
-fn has_points(config: &LiveConfig) -> bool {
-    !config.current().save.is_empty()
+/// Whether `FLUSHALL` and a shutdown write the RDB file. Without `save`, they do so from the first
+/// `SAVE` on: otherwise a copy that is put back would equal the outdated file, and not be noticed.
+fn keeps_file_fresh(config: &Config) -> bool {
+    !config.save.is_empty()
+        || config.given_save().is_none() && own_files::is_own(config, &dump_path(config))
 }
 
 fn is_due(server: &Server) -> bool {
@@ -105,7 +109,7 @@ fn is_due(server: &Server) -> bool {
 /// As in Redis, the keys that `FLUSHALL` has removed do not stay in the RDB file.
 pub(crate) fn after_flush(server: &Server) {
     if server.checkpoints.writes_rdb_file.load(Ordering::Relaxed)
-        && has_points(&server.config)
+        && keeps_file_fresh(&server.config.current())
         && !server.loading.is_active()
     {
         server.checkpoints.begin_next();
@@ -127,10 +131,11 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     let is_wanted = match server.checkpoints.final_save() {
         FinalSave::Always => true,
         FinalSave::Never => false,
-        FinalSave::IfConfigured => has_points(&server.config) || keeps_append_only,
+        FinalSave::IfConfigured => keeps_file_fresh(&config) || keeps_append_only,
     };
     let is_current = server.checkpoints.count() > 0
         && unsaved_changes(&server.data, &server.checkpoints) == 0
+        && own_files::is_own(&config, &dump_path(&config))
         && Header::of(&dump_path(&config)).sequence == Some(server.checkpoints.saved());
     // After `SAVE`, a Redis can continue here although no save is wanted now.
     if !is_wanted && (!is_current || keeps_append_only) {
@@ -146,6 +151,6 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     match config.mode() {
         // The other nodes may have continued.
         Mode::Replicated => Ok(()),
-        _ => own_files::hand_over(&config).map_err(CommandError::because),
+        _ => own_files::hand_over(&config.dir).map_err(CommandError::because),
     }
 }

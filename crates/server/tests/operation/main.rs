@@ -15,6 +15,7 @@ mod followed;
 mod key_permissions;
 mod maxmemory;
 mod old_data;
+mod put_back;
 mod releases;
 mod replay_limits;
 mod replica;

@@ -19,7 +19,7 @@ use crate::commands::skipped::{OnSkipped, Skipped};
 use crate::commands::{Context, Location, import};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::Source;
+use crate::files::{Place, Source, note_import};
 use crate::formats::Operation;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
@@ -62,6 +62,11 @@ pub fn run(
         0 => failure.prefixed("after 0 records"),
         _ => failure.after_part(&part),
     })?;
+    if let Location::Directory(directory) = context.location()
+        && let Some(Place::File(file)) = &arguments.file
+    {
+        note_import(directory, file)?;
+    }
     if style == Style::Json || acknowledge == Acknowledge::Nothing {
         let json = json!({ "records": stored, "skipped": skipped });
         output.result(&json, &format!("imported {part}{}", skipped.suffix()))?;
