@@ -360,12 +360,6 @@ impl Node {
         })
     }
 
-    /// Cuts the connections from this node to `nodes`, and restores all others.
-    #[cfg(feature = "simulation")]
-    pub fn sever(&self, nodes: &[NodeId]) {
-        self.context.peers.sever(nodes);
-    }
-
     /// Transfers leadership of the shards that this node leads, stops all groups, and stops
     /// listening.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {

@@ -179,11 +179,13 @@ mod tests {
     #[test]
     fn one_sync_completes_all_waiting_requests_in_order() {
         let syncs = Arc::new(AtomicUsize::new(0));
+        let (release, released) = mpsc::channel::<()>();
         let syncer = {
             let syncs = Arc::clone(&syncs);
             Syncer::start(move || {
                 syncs.fetch_add(1, Ordering::SeqCst);
-                std::thread::sleep(Duration::from_millis(20));
+                // The first sync lasts until all requests are made.
+                let _ = released.recv();
                 Ok(())
             })
             .unwrap()
@@ -194,9 +196,10 @@ mod tests {
             syncer.after_sync(move |outcome| order.send((number, outcome.is_ok())).unwrap());
         }
         drop(order);
+        drop(release);
         let done: Vec<_> = done.iter().collect();
         assert_eq!(done, (0..100).map(|number| (number, true)).collect::<Vec<_>>());
-        assert!(syncs.load(Ordering::SeqCst) <= 3, "syncs are shared");
+        assert!(syncs.load(Ordering::SeqCst) <= 2, "syncs are shared");
     }
 
     #[test]

@@ -14,7 +14,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream;
@@ -80,8 +79,6 @@ pub(crate) struct Link {
     /// Raft limits the entries in flight. Heartbeats wait here at most until the peer counts as
     /// silent.
     queue: mpsc::UnboundedSender<QueuedRequest>,
-    /// Set by tests to drop all requests.
-    cut: Arc<AtomicBool>,
 }
 
 impl Link {
@@ -90,7 +87,7 @@ impl Link {
     pub fn start(dial: Dial, signer: Signer, timeouts: LinkTimeouts) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(serve(dial, signer, asked, timeouts));
-        Link { queue, cut: Arc::default() }
+        Link { queue }
     }
 
     /// A stream over a simulated network.
@@ -103,21 +100,12 @@ impl Link {
     ) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(sim_endpoint.serve(to, connection, timeout, asked));
-        Link { queue, cut: Arc::default() }
+        Link { queue }
     }
 
     pub fn send(&self, request: proto::Request, on_answer: OnAnswer) {
-        if self.cut.load(Ordering::Relaxed) {
-            return on_answer(None);
-        }
         // It fails only if the node stops.
         let _ = self.queue.send(QueuedRequest { request, on_answer });
-    }
-
-    /// Cuts or restores the connection.
-    #[cfg(feature = "simulation")]
-    pub fn set_cut(&self, cut: bool) {
-        self.cut.store(cut, Ordering::Relaxed);
     }
 }
 

@@ -105,8 +105,6 @@ struct Shared {
     /// Runs the connections. Other threads send requests too.
     runtime: Handle,
     #[cfg(feature = "simulation")]
-    severed: Mutex<Vec<NodeId>>,
-    #[cfg(feature = "simulation")]
     sim_endpoint: Option<SimEndpoint>,
 }
 
@@ -237,8 +235,6 @@ impl Peers {
             peers: Mutex::default(),
             runtime: Handle::current(),
             #[cfg(feature = "simulation")]
-            severed: Mutex::default(),
-            #[cfg(feature = "simulation")]
             sim_endpoint: None,
         }))
     }
@@ -257,20 +253,8 @@ impl Peers {
             connector: None,
             peers: Mutex::default(),
             runtime: Handle::current(),
-            severed: Mutex::default(),
             sim_endpoint: Some(sim_endpoint),
         }))
-    }
-
-    /// Cuts the connections to `nodes`, and restores all others.
-    #[cfg(feature = "simulation")]
-    pub fn sever(&self, nodes: &[NodeId]) {
-        *self.0.severed.lock() = nodes.to_vec();
-        let peers = self.0.peers.lock();
-        for (node, peer) in peers.iter() {
-            peer.urgent.set_cut(nodes.contains(node));
-            peer.entries.set_cut(nodes.contains(node));
-        }
     }
 
     /// The connections to `node`. `address` counts only if the roster has no newer one.
@@ -289,12 +273,6 @@ impl Peers {
             return Ok(Arc::clone(peer));
         }
         let peer = Arc::new(self.reach(node, address)?);
-        #[cfg(feature = "simulation")]
-        {
-            let severed = self.0.severed.lock();
-            peer.urgent.set_cut(severed.contains(&node));
-            peer.entries.set_cut(severed.contains(&node));
-        }
         // Replaces the connections to an old address.
         peers.insert(node, Arc::clone(&peer));
         Ok(peer)

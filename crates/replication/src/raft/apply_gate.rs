@@ -335,13 +335,13 @@ mod tests {
 
     use super::*;
     use crate::entry_log::{EntryId, NewEntry, Payload, ShardId};
-    use crate::store::NodeStore;
+    use crate::simulation::{Host, Pace};
     use crate::testing::SimStore;
 
     const SHORT: Duration = Duration::from_millis(30);
 
     fn log_of(entries: u64) -> Arc<dyn EntryLog> {
-        let log = SimStore::new(ShardId(1), Duration::ZERO).log(ShardId(1)).unwrap();
+        let log = SimStore::new(ShardId(1)).node_store().log(ShardId(1)).unwrap();
         for index in 0..entries {
             let mut batch = WriteBatch::new();
             batch.set("k", index.to_string());
@@ -404,37 +404,27 @@ mod tests {
     }
 
     /// Otherwise a follower would miss heartbeats, which follow the entries.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn entries_are_appended_while_a_large_one_is_applied() {
-        let mut batch = WriteBatch::new();
-        (0..100_000).for_each(|number: u32| _ = batch.set(number.to_be_bytes(), "v"));
-        let is_appended_meanwhile = async || {
-            let (gate, log) = (Gate::default(), log_of(0));
-            let payload = Payload::Effects(&batch);
-            log.append(&[NewEntry { id: EntryId::new(1, 0), payload }]).unwrap();
-            let applying = gate.apply(&log, EntryIndex(0), batch.len());
-            tokio::pin!(applying);
-            assert!(tokio::time::timeout(Duration::from_millis(1), &mut applying).await.is_err());
-            drop(gate.begin_append(EntryIndex(1)).await);
-            let meanwhile = applied(&log).is_none();
-            applying.await.unwrap();
-            assert_eq!(applied(&log), Some(0));
-            meanwhile
-        };
-        for _ in 0..20 {
-            if is_appended_meanwhile().await {
-                return;
-            }
-            // On a busy machine, this thread may have slept until the entry was applied.
-        }
-        panic!("appends wait for entries to be applied");
+        let slow_work = Pace { sync: 0..=0, work: 1_000..=1_000 };
+        let _host = Host::new(0, Duration::ZERO, 1_000_000, slow_work).make_current();
+        let gate = Gate::default();
+        let log = log_of(1);
+        let applying = gate.apply(&log, EntryIndex(0), 100_000);
+        tokio::pin!(applying);
+        assert!(tokio::time::timeout(SHORT, &mut applying).await.is_err());
+        let appending = tokio::time::timeout(SHORT, gate.begin_append(EntryIndex(1))).await;
+        drop(appending.expect("appends do not wait for entries to be applied"));
+        assert_eq!(applied(&log), None);
+        applying.await.unwrap();
+        assert_eq!(applied(&log), Some(0));
     }
 
     /// Otherwise a slow disk would delay the heartbeats of all groups, and cause elections.
     #[tokio::test]
     async fn the_thread_of_the_groups_does_not_wait_for_old_records() {
-        let store = SimStore::new(ShardId(1), Duration::ZERO);
-        let (gate, log) = (Gate::default(), store.log(ShardId(1)).unwrap());
+        let store = SimStore::new(ShardId(1));
+        let (gate, log) = (Gate::default(), store.node_store().log(ShardId(1)).unwrap());
         let mut batch = WriteBatch::new();
         (0..100).for_each(|number: u32| _ = batch.set(number.to_be_bytes(), [0; 500]));
         for index in 0..2 {

@@ -96,8 +96,13 @@ impl Host {
 
     /// Runs `work` with this host as the current one.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _entered = Entered(CURRENT.replace(Some(self.clone())));
+        let _entered = self.make_current();
         work()
+    }
+
+    /// Makes this host the current one of this thread, until the guard is dropped.
+    pub fn make_current(&self) -> Entered {
+        Entered(CURRENT.replace(Some(self.clone())))
     }
 
     pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
@@ -197,7 +202,9 @@ impl Host {
     }
 }
 
-struct Entered(Option<Host>);
+/// Restores the previous host of this thread when it is dropped.
+#[must_use]
+pub struct Entered(Option<Host>);
 
 impl Drop for Entered {
     fn drop(&mut self) {

@@ -14,7 +14,7 @@ mod host;
 mod inspect;
 mod network;
 
-pub use host::{Host, Pace};
+pub use host::{Entered, Host, Pace};
 pub use inspect::{SeenVote, read_vote, read_voters};
 pub use network::{Connection, Delivery, Kind, NetworkModel, SimMessage, SimNetwork};
 

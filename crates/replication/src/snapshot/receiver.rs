@@ -153,12 +153,11 @@ pub(super) async fn blocking<T: Send + 'static>(
 mod tests {
     use super::*;
     use crate::entry_log::{NewEntry, Payload};
-    use crate::store::NodeStore;
     use crate::testing::SimStore;
 
     #[test]
     fn a_snapshot_is_needed_unless_the_log_has_its_last_entry() {
-        let log = SimStore::new(ShardId(1), Duration::ZERO).log(ShardId(1)).unwrap();
+        let log = SimStore::new(ShardId(1)).node_store().log(ShardId(1)).unwrap();
         for index in 0..4 {
             let id = EntryId::new(1, index);
             log.append(&[NewEntry { id, payload: Payload::NoOp }]).unwrap();

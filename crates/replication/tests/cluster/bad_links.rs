@@ -100,12 +100,8 @@ impl Link {
 }
 
 async fn write(cluster: &Cluster, batch: WriteBatch) {
-    let batch = Arc::new(batch);
-    let propose = async || {
-        let leader = cluster.processes[cluster.leader().await].group();
-        leader.propose(Arc::clone(&batch), Basis::Anything).await
-    };
-    while propose().await.is_err() {}
+    let leader = cluster.processes[cluster.leader().await].group();
+    leader.propose(Arc::new(batch), Basis::Anything).await.unwrap();
 }
 
 /// Writes values that cannot be compressed, and purges their entries.
@@ -125,8 +121,8 @@ async fn fill(cluster: &Cluster) {
 }
 
 /// A leader that copies its shard to a new node over `link`.
-async fn copying(link: &Arc<Link>, timing: Timing) -> Cluster {
-    let mut cluster = Cluster::start_with(1, None, timing).await;
+async fn copying(link: &Arc<Link>) -> Cluster {
+    let mut cluster = Cluster::on_sockets(1).await;
     fill(&cluster).await;
     let address = cluster.add(2).await.address();
     link.connect(&cluster.processes[0], NodeId(2), address.clone()).await;
@@ -137,7 +133,7 @@ async fn copying(link: &Arc<Link>, timing: Timing) -> Cluster {
 async fn await_installed(cluster: &Cluster) {
     let group = cluster.processes[1].group();
     let has_all = || group.applied().filter(|id| id.index.0 > VALUES);
-    assert!(eventually(has_all).await.is_some() || eventually(has_all).await.is_some());
+    eventually(has_all).await.expect("the snapshot is installed");
 }
 
 /// Changes keys that were sent and keys that were not, and moves all others.
@@ -150,13 +146,13 @@ async fn disturb(cluster: &Cluster) {
 
 async fn restart(cluster: &mut Cluster, place: usize) {
     let (config, store) = cluster.kill(place);
-    cluster.processes.insert(place, Process::start(config, store).await.unwrap());
+    cluster.processes.insert(place, Process::start_on_sockets(config, store).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_connection_lasts_for_the_largest_value() {
     let link = Link::new(Duration::ZERO, SIZE / 8, u64::MAX);
-    let cluster = copying(&link, Timing::quick()).await;
+    let cluster = copying(&link).await;
     let before = cluster.processes[0].store.bytes_read();
     await_installed(&cluster).await;
     assert!(cluster.processes[0].store.bytes_read() - before < SIZE * 5 / 4);
@@ -167,7 +163,7 @@ async fn no_connection_lasts_for_the_largest_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trips_take_600_ms_and_connections_break() {
     let link = Link::new(Duration::from_millis(300), SIZE * 2 / 3, u64::MAX);
-    let cluster = copying(&link, Timing::default()).await;
+    let cluster = copying(&link).await;
     await_installed(&cluster).await;
     cluster.agree().await;
     link.assert_repeated_less_than(SIZE / 4);
@@ -176,7 +172,7 @@ async fn round_trips_take_600_ms_and_connections_break() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_continues_after_a_power_failure() {
     let link = Link::down_after(SIZE * 19 / 20);
-    let mut cluster = copying(&link, Timing::default()).await;
+    let mut cluster = copying(&link).await;
     link.await_down().await;
     disturb(&cluster).await;
     restart(&mut cluster, 1).await;
@@ -188,7 +184,7 @@ async fn a_new_replica_continues_after_a_power_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_replaces_its_unfinished_snapshot() {
     let link = Link::down_after(SIZE * 3 / 4);
-    let mut cluster = copying(&link, Timing::quick()).await;
+    let mut cluster = copying(&link).await;
     link.await_down().await;
     disturb(&cluster).await;
     restart(&mut cluster, 0).await;
@@ -197,22 +193,24 @@ async fn a_restarted_leader_replaces_its_unfinished_snapshot() {
 }
 
 /// The follower is needed for a majority, so each long break ends the term.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_continues_after_it_is_elected_again() {
     let timing = Timing { snapshot_idle: 30_000, ..Timing::quick() };
-    let mut cluster = Cluster::start_with(3, None, timing).await;
+    let mut cluster = Cluster::start_with(3, timing).await;
     cluster.put("0", "old").await;
     cluster.agree().await;
     let (config, store) = cluster.kill(2);
     fill(&cluster).await;
     cluster.kill(1);
-    let (link, leader) = (Link::down_after(SIZE * 3 / 4), cluster.processes[0].group());
-    link.connect(&cluster.processes[0], NodeId(3), config.listen.to_string()).await;
-    cluster.processes.push(Process::start(config, store).await.unwrap());
-    link.await_down().await;
+    let leader = cluster.processes[0].group();
+    cluster.start_node(config, store).await;
+    let carried = || *cluster.links().snapshot_bytes.lock();
+    eventually(|| (carried() > SIZE * 3 / 4).then_some(())).await.expect("a snapshot is sent");
+    cluster.cut(&cluster.processes[0], &[&cluster.processes[1]]);
     let has_stepped_down = || (leader.status().leadership.role != Role::Leader).then_some(());
     eventually(has_stepped_down).await.expect("the leader has no majority");
-    link.repair();
+    assert!(carried() < SIZE, "the break interrupts the snapshot");
+    cluster.repair();
     cluster.agree().await;
-    link.assert_repeated_less_than(SIZE / 4);
+    assert!(carried() < SIZE + SIZE / 50, "{} bytes for {SIZE}", carried());
 }

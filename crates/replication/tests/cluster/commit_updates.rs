@@ -24,9 +24,9 @@ fn followers(cluster: &Cluster, leader: usize) -> impl Iterator<Item = &Process>
     others.map(|(_, process)| process)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_next_entry_carries_the_commit_update() {
-    let cluster = Cluster::start_with(3, None, far_apart()).await;
+    let cluster = Cluster::start_with(3, far_apart()).await;
     cluster.put("first", "1").await;
     cluster.put("second", "2").await;
     let leader = cluster.leader().await;
@@ -36,9 +36,9 @@ async fn the_next_entry_carries_the_commit_update() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_read_does_not_wait_for_the_commit_update() {
-    let cluster = Cluster::start_with(3, None, far_apart()).await;
+    let cluster = Cluster::start_with(3, far_apart()).await;
     cluster.put("key", "1").await;
     let leader = cluster.leader().await;
     let group = cluster.processes[leader].group();
@@ -50,16 +50,15 @@ async fn a_follower_read_does_not_wait_for_the_commit_update() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run full` runs it"]
+#[tokio::test(start_paused = true)]
 async fn a_commit_update_is_sent_alone_if_no_entry_follows() {
-    let cluster = Cluster::start_with(3, None, slow(TIMEOUT * 2)).await;
+    let cluster = Cluster::start_with(3, slow(TIMEOUT * 2)).await;
     cluster.put("key", "1").await;
     assert_eq!(cluster.agree().await.len(), 1);
 }
 
 /// Otherwise a read from the follower and then from the leader would go back in time.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_applies_no_entry_before_the_leader() {
     let cluster = Cluster::start(3).await;
     cluster.put("key", "old").await;

@@ -1,17 +1,41 @@
 //! Elections and leadership transfers lose no acknowledged write.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use aryavarth_replication::{Basis, Error, ReadPolicy, Role, Term, Timing};
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, Process, SHARD, TIMEOUT, batch, cut, eventually, role};
+use crate::harness::{Cluster, SHARD, TIMEOUT, batch, eventually, role};
+
+/// Milliseconds from a campaign until the test has seen a write of the new leader: four round trips,
+/// four syncs, and one interval of `eventually`.
+const TAKEOVER: u64 = 4 * 2 + 4 * 2 + 10;
+
+#[track_caller]
+fn assert_took(since: Instant, millis: RangeInclusive<u64>) {
+    let took = u64::try_from(since.elapsed().as_millis()).unwrap();
+    assert!(millis.contains(&took), "{took} ms instead of {millis:?}");
+}
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_batches_from_several_tasks_reach_all_replicas() {
+async fn a_thousand_batches_from_several_threads_reach_all_replicas() {
+    propose_a_thousand_batches(&Cluster::on_sockets(3).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_entries_share_a_sync() {
     let cluster = Cluster::start(3).await;
+    let store = &cluster.processes[cluster.leader().await].store;
+    let before = store.syncs();
+    propose_a_thousand_batches(&cluster).await;
+    let syncs = store.syncs() - before;
+    // Most of them are those of new segments, which are tiny here.
+    assert!(syncs < 150, "{syncs} syncs");
+}
+
+async fn propose_a_thousand_batches(cluster: &Cluster) {
     let leader = &cluster.processes[cluster.leader().await];
-    let syncs = leader.store.syncs();
     let tasks: Vec<_> = (0..8)
         .map(|task| {
             let group = leader.group();
@@ -40,10 +64,9 @@ async fn a_thousand_batches_from_several_tasks_reach_all_replicas() {
     let status = eventually(caught_up).await.expect("all that is committed is applied");
     assert!(status.held() >= 1000);
     assert_eq!(status.members.len(), 3);
-    assert!(leader.store.syncs() - syncs < 500, "many entries share a sync");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..50 {
@@ -51,53 +74,58 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     }
     let leader = cluster.leader().await;
     let group = cluster.processes[leader].group();
-    // Some in flight, whose outcome the dying node can no longer report.
-    let in_flight: Vec<_> = (0..50)
-        .map(|number| group.propose(batch(&format!("flight-{number}"), "1"), Basis::Anything))
-        .collect();
-    let mut acknowledged = Vec::new();
-    for (number, outcome) in in_flight.into_iter().enumerate() {
-        match tokio::time::timeout(Duration::from_millis(3), outcome).await {
-            Ok(Ok(_)) => acknowledged.push(format!("flight-{number}").into_bytes()),
-            Ok(Err(error)) => assert!(error.is_outcome_unknown(), "{error}"),
-            Err(_) => break,
-        }
+    // The leader dies with later writes in flight.
+    let mut in_flight = Vec::new();
+    for number in 0..20 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let key = format!("flight-{number}");
+        in_flight.push((group.propose(batch(&key, "1"), Basis::Anything), key));
     }
     let killed = Instant::now();
     let (config, store) = cluster.kill(leader);
     cluster.put("after", "1").await;
-    assert!(killed.elapsed() < Duration::from_secs(3), "{:?}", killed.elapsed());
+    let Timing { election_min, election_max, .. } = cluster.timing;
+    let lease = election_max;
+    assert_took(killed, lease + election_min..=lease + election_max + TAKEOVER);
     let records = cluster.agree().await;
     for number in 0..50 {
         assert!(records.contains_key(format!("before-{number}").as_bytes()), "{number}");
     }
-    for key in acknowledged {
-        assert!(records.contains_key(&key), "{}", String::from_utf8_lossy(&key));
+    let mut acknowledged = 0;
+    for (outcome, key) in in_flight {
+        match outcome.await {
+            Ok(_) => {
+                assert!(records.contains_key(key.as_bytes()), "{key}");
+                acknowledged += 1;
+            }
+            Err(error) => assert!(error.is_outcome_unknown(), "{error}"),
+        }
     }
+    assert!((1..20).contains(&acknowledged), "{acknowledged}");
     // It comes back without what it had not synced, and is like the others.
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     cluster.put("again", "1").await;
     let records = cluster.agree().await;
     assert!(records.contains_key(&b"again"[..]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run full` runs it"]
+#[tokio::test(start_paused = true)]
 async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
     let slow =
         Timing { heartbeat: 200, election_min: 2_900, election_max: 3_000, ..Timing::quick() };
-    let mut cluster = Cluster::start_with(3, None, slow.with_prompt_elections()).await;
+    let mut cluster = Cluster::start_with(3, slow.with_prompt_elections()).await;
     cluster.put("before", "1").await;
-    cluster.agree().await;
     let leader = cluster.leader().await;
     let killed = Instant::now();
     cluster.kill(leader);
     cluster.put("after", "1").await;
-    let waited = killed.elapsed().as_millis();
-    assert!((2_000..5_500).contains(&waited), "{waited} ms; the lease lasts 3,000");
+    // The lease began with the last write. The first follower campaigns one turn after its end.
+    let lease = slow.election_max;
+    let turn = slow.heartbeat / 2;
+    assert_took(killed, lease + turn..=lease + turn + TAKEOVER);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn all_nodes_recover_from_a_simultaneous_power_failure() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..20 {
@@ -105,14 +133,14 @@ async fn all_nodes_recover_from_a_simultaneous_power_failure() {
     }
     let lives: Vec<_> = (0..3).map(|_| cluster.kill(0)).collect();
     for (config, store) in lives {
-        cluster.processes.push(Process::start(config, store).await.unwrap());
+        cluster.start_node(config, store).await;
     }
     cluster.put("after", "1").await;
     let records = cluster.agree().await;
     assert_eq!(records.len(), 21);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leadership_transfer_needs_no_election_timeout() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -123,7 +151,7 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     let (transferring, to) = (old.clone(), next.id());
     cluster.processes[leader].run(async move { transferring.transfer(to).await }).await.unwrap();
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
-    assert!(before.elapsed() < Duration::from_secs(1), "no election timeout passes");
+    assert_took(before, 0..=TAKEOVER);
     assert!(old.lease().is_none());
     let refused = old.propose(batch("k", "2"), Basis::Anything).await;
     assert!(
@@ -133,7 +161,7 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     assert_eq!(cluster.agree().await[&b"k"[..]], b"3");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_continues_after_a_failed_transfer() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -141,7 +169,7 @@ async fn a_leader_continues_after_a_failed_transfer() {
     let old = &cluster.processes[leader];
     let others = [&cluster.processes[(leader + 1) % 3], &cluster.processes[(leader + 2) % 3]];
     let term = old.group().status().leadership.term;
-    cut(others[0], &[old, others[1]]);
+    cluster.cut(others[0], &[old, others[1]]);
     let before = Instant::now();
     let (group, to) = (old.group(), others[0].id());
     let refused = old.run(async move { group.transfer(to).await }).await;
@@ -149,19 +177,18 @@ async fn a_leader_continues_after_a_failed_transfer() {
     let leads = eventually(|| old.group().is_leader().then_some(())).await;
     leads.expect("it leads on");
     // The time that a node has to take over, and an election without a time-out before it.
-    assert!(before.elapsed() < Duration::from_millis(500), "{:?}", before.elapsed());
+    let limit = cluster.timing.election_min;
+    assert_took(before, limit..=limit + TAKEOVER);
     let now = old.group().status().leadership.term;
     assert!(now > term, "what was asked to lead may still read the request");
     let written = old.group().propose(batch("k", "2"), Basis::Anything).await;
     assert!(written.is_ok(), "{written:?}");
-    cut(others[0], &[]);
-    others[1].node().sever(&[]);
-    old.node().sever(&[]);
+    cluster.repair();
     cluster.put("k", "3").await;
     assert_eq!(cluster.agree().await[&b"k"[..]], b"3");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_graceful_shutdown_transfers_leadership() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -169,8 +196,10 @@ async fn a_graceful_shutdown_transfers_leadership() {
     let stopping = cluster.processes.remove(leader);
     let node = stopping.node();
     let term = stopping.group().status().leadership.term;
+    let before = Instant::now();
     stopping.run(async move { node.shutdown().await }).await;
     let next = cluster.leader().await;
+    assert_took(before, 0..=TAKEOVER);
     let now = cluster.processes[next].group().status().leadership;
     assert_eq!(now.term, Term(term.0 + 1), "one election, and no lost time");
     assert_eq!(role(&stopping), Role::Stopped);
@@ -180,7 +209,7 @@ async fn a_graceful_shutdown_transfers_leadership() {
     cluster.put("k", "3").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_proposal_of_an_earlier_term_is_refused() {
     let cluster = Cluster::start(1).await;
     let leader = cluster.processes[cluster.leader().await].group();
@@ -192,7 +221,7 @@ async fn a_proposal_of_an_earlier_term_is_refused() {
     assert_eq!(cluster.processes[0].records()[&b"k"[..]], b"1");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn reads_are_answered_by_lease_and_by_read_index() {
     let cluster = Cluster::start(3).await;
     let written = cluster.put("k", "1").await;
@@ -218,20 +247,20 @@ async fn reads_are_answered_by_lease_and_by_read_index() {
     assert_eq!(follower.records()[&b"k"[..]], b"1");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_leader_does_not_continue_its_old_term() {
     // It may have lost entries that it had sent: their names must not be given to others.
     let mut cluster = Cluster::start(1).await;
     cluster.put("k", "1").await;
     let before = cluster.processes[0].group().status().leadership.term;
     let (config, store) = cluster.kill(0);
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     cluster.put("k", "2").await;
     assert!(cluster.processes[0].group().status().leadership.term > before);
 }
 
 /// Without that its shards would have one copy less, and the next node to fail would stop them.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_restored_old_disk_catches_up() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "before").await;
@@ -245,12 +274,12 @@ async fn a_follower_with_a_restored_old_disk_catches_up() {
     cluster.agree().await;
     let leading = cluster.processes[leader].group();
     let (config, _) = cluster.kill(follower);
-    cluster.processes.push(Process::start(config, older).await.unwrap());
+    cluster.start_node(config, older).await;
     assert_eq!(cluster.agree().await[&b"k"[..]], b"19");
     assert!(leading.is_leader(), "it minds nothing");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_a_majority_refuses_writes() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -259,21 +288,15 @@ async fn a_leader_without_a_majority_refuses_writes() {
     cluster.kill(0);
     cluster.kill(0);
     let group = keep.group();
-    eventually(|| group.lease().is_none().then_some(())).await.expect("the lease ends");
+    tokio::time::sleep(Duration::from_millis(cluster.timing.election_max)).await;
+    assert_eq!(group.lease(), None);
     let read = group.read_barrier(ReadPolicy::ReadIndex).await;
     assert!(matches!(read, Err(Error::Timeout | Error::NotLeader { .. })), "{read:?}");
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let proposal = group.propose(batch("k", "2"), Basis::Anything);
-        match tokio::time::timeout(Duration::from_millis(500), proposal).await {
-            Ok(Err(Error::QuorumLost | Error::NotLeader { .. })) => break,
-            Ok(Ok(_)) => panic!("acknowledged by a minority"),
-            _ => assert!(Instant::now() < deadline),
-        }
-    }
+    let refused = group.propose(batch("k", "2"), Basis::Anything).await;
+    assert!(matches!(refused, Err(Error::QuorumLost | Error::NotLeader { .. })), "{refused:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -281,20 +304,18 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     let failing = cluster.processes.remove(leader);
     failing.store.fail_syncs();
     let outcome = failing.group().propose(batch("k", "2"), Basis::Anything);
-    // The two others are a majority without it: it may even be acknowledged, and is there then.
-    let outcome = tokio::time::timeout(Duration::from_secs(2), outcome).await;
-    let acknowledged = matches!(outcome, Ok(Ok(_)));
+    // Its sync fails before the answers of the followers arrive, but they have the entry.
+    let error = outcome.await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
     eventually(|| failing.node().failure()).await.expect("the failure is known");
     eventually(|| (role(&failing) == Role::Stopped).then_some(())).await.expect("it stops");
     let refused = failing.group().propose(batch("k", "3"), Basis::Anything).await;
     assert!(refused.is_err());
     cluster.put("after", "1").await;
-    let records = cluster.agree().await;
-    assert!(!acknowledged || records[&b"k"[..]] == b"2");
-    assert_ne!(records[&b"k"[..]], b"3");
+    assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_node_serves_several_shards_with_one_sync() {
     let cluster = Cluster::start(1).await;
     let process = &cluster.processes[0];

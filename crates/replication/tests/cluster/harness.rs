@@ -7,61 +7,101 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
+use aryavarth_replication::simulation::{Entered, Host, Pace, SimNetwork};
 use aryavarth_replication::testing::{Records, SimStore};
 use aryavarth_replication::{
     Basis, ClusterId, EntryIndex, Error, Group, Identity, Incarnation, Node, NodeConfig, NodeId,
-    Result, Role, Roster, Secret, ShardId, Timing, Tls,
+    Role, Roster, Secret, ShardId, Timing, Tls,
 };
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
+use crate::network::Links;
+
 pub const SHARD: ShardId = ShardId(1);
 /// How long anything may take before a test fails.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a simulated disk takes, in milliseconds.
+pub const PACE: Pace = Pace { sync: 2..=2, work: 0..=0 };
 
-/// A node with threads of its own, so that dropping it is like killing its process.
+/// The timing for real connections: no timeout passes during a test, however slow the machine is.
+pub fn without_timeouts() -> Timing {
+    Timing { heartbeat: 50, ..Timing::scaled_to(10 * TIMEOUT) }
+}
+
+/// A host whose clock agrees with that of the test.
+fn new_host() -> Host {
+    let test = Host::current().expect("the cluster is simulated");
+    Host::new(test.random(), test.now(), 1_000_000, PACE)
+}
+
+/// Runs the tasks of a node.
+enum Machine {
+    Threads(Runtime),
+    Simulated(Host, SimNetwork),
+}
+
+/// A node. Dropping it is like killing its process.
 pub struct Process {
     node: Option<Arc<Node>>,
     pub store: SimStore,
     config: NodeConfig,
-    runtime: Option<Runtime>,
+    machine: Option<Machine>,
 }
 
 impl Process {
-    pub async fn start(config: NodeConfig, store: SimStore) -> Result<Process> {
+    /// Starts a node with threads of its own, and real connections.
+    pub async fn start_on_sockets(config: NodeConfig, store: SimStore) -> Process {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()
             .unwrap();
-        let mut process = Process { node: None, store, config, runtime: Some(runtime) };
+        let machine = Some(Machine::Threads(runtime));
+        let mut process = Process { node: None, store, config, machine };
         let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let store = Arc::new(process.store.clone());
-            let starting = Node::start(process.config.clone(), store, None);
+        while process.node.is_none() {
+            let starting = Node::start(process.config.clone(), process.store.node_store(), None);
             match process.run(starting).await {
-                Ok(node) => process.node = Some(Arc::new(node)),
                 // The killed node has not released the address yet.
                 Err(Error::Listen { .. }) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
-                    continue;
                 }
-                Err(error) => return Err(error),
+                started => process.node = Some(Arc::new(started.unwrap())),
             }
-            return Ok(process);
         }
+        process
+    }
+
+    async fn start_simulated(config: NodeConfig, store: SimStore, network: SimNetwork) -> Process {
+        let machine = Some(Machine::Simulated(new_host(), network.clone()));
+        let node_store = store.node_store();
+        let mut process = Process { node: None, store, config: config.clone(), machine };
+        let starting =
+            async move { Node::start_simulated(config, node_store, None, &network).await };
+        process.node = Some(Arc::new(process.run(starting).await.unwrap()));
+        process
+    }
+
+    pub fn set_pace(&self, pace: Pace) {
+        let Some(Machine::Simulated(host, _)) = &self.machine else { panic!("not simulated") };
+        host.set_pace(pace);
     }
 
     pub fn node(&self) -> Arc<Node> {
         Arc::clone(self.node.as_ref().unwrap())
     }
 
-    /// Runs `work` on this node's threads.
+    /// Runs `work` as a task of this node.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        self.runtime.as_ref().unwrap().spawn(work).await.unwrap()
+        let task = match self.machine.as_ref().unwrap() {
+            Machine::Threads(runtime) => runtime.spawn(work),
+            Machine::Simulated(host, _) => host.spawn(work),
+        };
+        task.await.unwrap()
     }
 
     pub fn group(&self) -> Group {
@@ -82,16 +122,25 @@ impl Process {
 
     /// Crashes the node. Unsynced writes are lost.
     pub fn kill(mut self) -> (NodeConfig, SimStore) {
-        self.runtime.take().unwrap().shutdown_background();
+        self.end_tasks();
         (self.config.clone(), self.store.crashed(SHARD))
+    }
+
+    fn end_tasks(&mut self) {
+        match self.machine.take() {
+            Some(Machine::Threads(runtime)) => runtime.shutdown_background(),
+            Some(Machine::Simulated(host, network)) => {
+                network.close(&self.address());
+                host.kill();
+            }
+            None => {}
+        }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.end_tasks();
     }
 }
 
@@ -124,24 +173,78 @@ pub struct Cluster {
     pub port: u16,
     pub tls: Option<Tls>,
     pub timing: Timing,
+    simulation: Option<Simulation>,
+}
+
+struct Simulation {
+    network: SimNetwork,
+    links: Arc<Links>,
+    /// Gives the simulated time to the calls that the test itself makes to groups.
+    _host_of_test: Entered,
 }
 
 impl Cluster {
-    /// `size` nodes that form one group.
+    /// `size` simulated nodes that form one group. Tokio's clock must be paused.
     pub async fn start(size: u8) -> Cluster {
-        Cluster::start_with(size, None, Timing::quick()).await
+        Cluster::start_with(size, Timing::quick()).await
     }
 
-    pub async fn start_with(size: u8, tls: Option<Tls>, timing: Timing) -> Cluster {
-        let mut cluster = Cluster { processes: Vec::new(), port: port(), tls, timing };
+    pub async fn start_with(size: u8, timing: Timing) -> Cluster {
+        let links = Arc::<Links>::default();
+        let host = Host::new(0, Duration::from_secs(3_600), 1_000_000, PACE);
+        let network = SimNetwork::new(links.clone());
+        let simulation = Some(Simulation { network, links, _host_of_test: host.make_current() });
+        Cluster { processes: Vec::new(), port: 1, tls: None, timing, simulation }.found(size).await
+    }
+
+    /// `size` nodes with real connections.
+    pub async fn on_sockets(size: u8) -> Cluster {
+        Cluster::on_sockets_with(size, None, without_timeouts()).await
+    }
+
+    pub async fn on_sockets_with(size: u8, tls: Option<Tls>, timing: Timing) -> Cluster {
+        let cluster =
+            Cluster { processes: Vec::new(), port: port(), tls, timing, simulation: None };
+        cluster.found(size).await
+    }
+
+    async fn found(mut self, size: u8) -> Cluster {
         for number in 1..=size {
-            cluster.add(number).await;
+            self.add(number).await;
         }
         let members: Vec<_> =
-            cluster.processes.iter().map(|process| (process.id(), process.address())).collect();
-        let first = cluster.processes[0].group();
-        cluster.processes[0].run(async move { first.initialize(&members).await }).await.unwrap();
-        cluster
+            self.processes.iter().map(|process| (process.id(), process.address())).collect();
+        let first = self.processes[0].group();
+        self.processes[0].run(async move { first.initialize(&members).await }).await.unwrap();
+        self
+    }
+
+    /// Starts a node on its store. It becomes the last of `processes`.
+    pub async fn start_node(&mut self, config: NodeConfig, store: SimStore) -> &Process {
+        let process = match &self.simulation {
+            Some(it) => Process::start_simulated(config, store, it.network.clone()).await,
+            None => Process::start_on_sockets(config, store).await,
+        };
+        self.processes.push(process);
+        self.processes.last().unwrap()
+    }
+
+    pub fn links(&self) -> &Links {
+        &self.simulation.as_ref().expect("the cluster is simulated").links
+    }
+
+    /// Cuts the links between a node and `others`, in both directions.
+    pub fn cut(&self, one: &Process, others: &[&Process]) {
+        let mut cut = self.links().cut.lock();
+        for other in others {
+            cut.entry(one.id()).or_default().push(other.id());
+            cut.entry(other.id()).or_default().push(one.id());
+        }
+    }
+
+    /// Restores all links.
+    pub fn repair(&self) {
+        self.links().cut.lock().clear();
     }
 
     pub fn config(&self, number: u8) -> NodeConfig {
@@ -150,12 +253,10 @@ impl Cluster {
 
     /// Adds a node with an empty group that is not a member yet.
     pub async fn add(&mut self, number: u8) -> &Process {
-        let store = SimStore::new(SHARD, Duration::from_millis(2));
-        let process = Process::start(self.config(number), store).await.unwrap();
+        let process = self.start_node(self.config(number), SimStore::new(SHARD)).await;
         let node = process.node();
         process.run(async move { node.create_group(SHARD).await.unwrap() }).await;
-        self.processes.push(process);
-        self.processes.last().unwrap()
+        process
     }
 
     /// The index of the leader, once it is ready.
@@ -194,15 +295,6 @@ impl Cluster {
 
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.processes.iter().map(Process::id).collect()
-    }
-}
-
-/// Cuts the connections between a node and `others` in both directions, and restores its others.
-pub fn cut(one: &Process, others: &[&Process]) {
-    let ids: Vec<NodeId> = others.iter().map(|other| other.id()).collect();
-    one.node().sever(&ids);
-    for other in others {
-        other.node().sever(&[one.id()]);
     }
 }
 

@@ -1,5 +1,5 @@
-//! A cluster in one process: each node has its own threads, store and address. Connections are
-//! real.
+//! Groups whose nodes run in one process. Time and network are simulated, except in tests of the
+//! connections themselves.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod bad_links;
@@ -7,6 +7,7 @@ mod commit_updates;
 mod elections;
 mod harness;
 mod membership;
+mod network;
 mod partitions;
 mod peers;
 mod snapshots;

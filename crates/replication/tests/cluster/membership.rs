@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_replication::{Basis, Error, MemberRole, NodeId, Role};
 
-use crate::harness::{Cluster, SHARD, batch, cut, eventually, role, wait_caught_up};
+use crate::harness::{Cluster, SHARD, batch, eventually, role, wait_caught_up};
 
 async fn grow(cluster: &mut Cluster, number: u8) {
     let joining = cluster.add(number).await;
@@ -21,7 +21,7 @@ async fn grow(cluster: &mut Cluster, number: u8) {
     changed.await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_fourth_node_catches_up_and_gets_a_vote() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..100 {
@@ -40,7 +40,7 @@ async fn a_fourth_node_catches_up_and_gets_a_vote() {
     cluster.put("with three", "1").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
     let mut cluster = Cluster::start(1).await;
     cluster.put("k", "1").await;
@@ -61,7 +61,7 @@ async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
     assert!(gone.group().lease().is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_voters_vote_and_only_the_leader_changes_members() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -79,8 +79,7 @@ async fn only_voters_vote_and_only_the_leader_changes_members() {
 }
 
 /// For a follower that was cut off before a removal, the node that was removed is the voter it was.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run full` runs it"]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_returns_empty_votes_as_before() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -89,7 +88,7 @@ async fn a_replica_that_returns_empty_votes_as_before() {
     cluster.processes.rotate_left(first);
     cluster.add(4).await;
     let [leader, behind, back, fourth] = &cluster.processes[..] else { unreachable!() };
-    cut(behind, &[leader, fourth]);
+    cluster.cut(behind, &[leader, fourth]);
     let (group, node, address) = (leader.group(), fourth.id(), fourth.address());
     let voters: BTreeSet<NodeId> = [leader.id(), behind.id(), fourth.id()].into();
     let moved = leader.run(async move {
@@ -105,10 +104,7 @@ async fn a_replica_that_returns_empty_votes_as_before() {
         node.create_group(SHARD).await.unwrap();
     })
     .await;
-    let (here, there) = ([behind, back], [leader, fourth]);
-    for (ours, theirs) in [(here, there), (there, here)] {
-        ours.iter().for_each(|one| one.node().sever(&theirs.map(|other| other.id())));
-    }
+    cluster.cut(back, &[leader, fourth]);
     let led = async {
         while !behind.group().is_leader() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -116,14 +112,12 @@ async fn a_replica_that_returns_empty_votes_as_before() {
     };
     let led = tokio::time::timeout(Duration::from_secs(3), led).await;
     assert!(led.is_err(), "it leads without what was committed");
-    for process in &cluster.processes {
-        process.node().sever(&[]);
-    }
+    cluster.repair();
     cluster.processes.remove(2);
     assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_next_leader_completes_a_membership_change() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use aryavarth_replication::Basis;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, Process, TIMEOUT, batch, cut, eventually};
+use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_of_five_are_no_majority() {
     let mut cluster = Cluster::start(5).await;
     cluster.put("k", "1").await;
@@ -25,7 +25,7 @@ async fn two_of_five_are_no_majority() {
     assert_eq!(keep.records()[&b"k"[..]], b"1");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_reaches_a_minority_is_replaced() {
     // Of five, one is gone. The leader reaches only one other, which the remaining two need.
     let mut cluster = Cluster::start(5).await;
@@ -35,7 +35,7 @@ async fn a_leader_that_reaches_a_minority_is_replaced() {
     let leader = cluster.leader().await;
     let old = cluster.processes[leader].id();
     let far = [&cluster.processes[(leader + 2) % 4], &cluster.processes[(leader + 3) % 4]];
-    cut(&cluster.processes[leader], &far);
+    cluster.cut(&cluster.processes[leader], &far);
     let other = || {
         let leads = |process: &&Process| process.group().is_leader() && process.id() != old;
         cluster.processes.iter().find(leads)
@@ -44,14 +44,14 @@ async fn a_leader_that_reaches_a_minority_is_replaced() {
     next.group().propose(batch("k", "2"), Basis::Anything).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_leader_returns_without_an_election() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
     let place = cluster.leader().await;
     let old = &cluster.processes[place];
     let others = [&cluster.processes[(place + 1) % 3], &cluster.processes[(place + 2) % 3]];
-    cut(old, &others);
+    cluster.cut(old, &others);
     // It may still take a write, and can never acknowledge it.
     let lost = old.group().propose(batch("k", "lost"), Basis::Anything);
     let next = eventually(|| others.iter().find(|other| other.group().is_leader()));
@@ -59,8 +59,7 @@ async fn an_isolated_leader_returns_without_an_election() {
     next.group().propose(batch("k", "2"), Basis::Anything).await.unwrap();
     let term = next.group().status().leadership.term;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    old.node().sever(&[]);
-    others.iter().for_each(|other| other.node().sever(&[]));
+    cluster.repair();
     assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
     let lost = tokio::time::timeout(TIMEOUT, lost).await.expect("it is answered");
     assert!(lost.is_err(), "{lost:?}");
@@ -68,19 +67,18 @@ async fn an_isolated_leader_returns_without_an_election() {
     assert!(next.group().is_leader());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run full` runs it"]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_follower_respects_the_lease_of_its_leader() {
     let mut cluster = Cluster::start(3).await;
     for _ in 0..3 {
         cluster.put("k", "1").await;
         let leader = cluster.leader().await;
         let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
-        cut(&cluster.processes[leader], &[&cluster.processes[first]]);
+        cluster.cut(&cluster.processes[leader], &[&cluster.processes[first]]);
         let (lead, rival) = (cluster.processes[leader].group(), cluster.processes[first].group());
         tokio::time::sleep(Duration::from_millis(600)).await;
         let (config, store) = cluster.kill(second);
-        cluster.processes.push(Process::start(config, store).await.unwrap());
+        cluster.start_node(config, store).await;
         let until = Instant::now() + Duration::from_secs(1);
         while Instant::now() < until {
             if rival.is_leader() {
@@ -88,6 +86,6 @@ async fn a_restarted_follower_respects_the_lease_of_its_leader() {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        cluster.processes.iter().for_each(|process| process.node().sever(&[]));
+        cluster.repair();
     }
 }

@@ -11,10 +11,10 @@ use aryavarth_replication::{
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 
-use crate::harness::{Cluster, Process, SHARD, eventually};
+use crate::harness::{Cluster, Process, SHARD, TIMEOUT, eventually, without_timeouts};
 
 async fn start(config: NodeConfig) -> Process {
-    Process::start(config, SimStore::new(SHARD, Duration::ZERO)).await.unwrap()
+    Process::start_on_sockets(config, SimStore::new(SHARD)).await
 }
 
 async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Identity, Error> {
@@ -24,7 +24,7 @@ async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Id
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_nodes_are_refused_with_the_cause() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::on_sockets(1).await;
     let member = &cluster.processes[0];
     let joining = start(cluster.config(2)).await;
     assert_eq!(hello(&joining, member).await.unwrap(), member.node().identity());
@@ -54,7 +54,7 @@ async fn unknown_nodes_are_refused_with_the_cause() {
 /// nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_are_limited_and_nodes_can_still_connect() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::on_sockets(1).await;
     let member = &cluster.processes[0];
     let address = member.address();
     let silent: Vec<TcpStream> = (0..600).map(|_| TcpStream::connect(&address).unwrap()).collect();
@@ -71,24 +71,24 @@ async fn silent_connections_are_limited_and_nodes_can_still_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run full` runs it"]
-async fn a_handshake_ends_after_five_seconds() {
-    let cluster = Cluster::start(1).await;
+async fn a_handshake_ends_after_five_cluster_timeouts() {
+    let timing = Timing { unit: 100, ..without_timeouts() };
+    let cluster = Cluster::on_sockets_with(1, None, timing).await;
     let began = tokio::time::Instant::now();
     let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(9))).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The beginning of a TLS record.
     stream.write_all(&[22, 3, 1]).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap(), 0);
-    assert!(began.elapsed() >= Duration::from_secs(5));
+    assert!(began.elapsed() >= Duration::from_millis(500));
 }
 
 /// An HTTP/2 client that skips the handshake.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_read_before_the_handshake() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::on_sockets(1).await;
     let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     let mut answer = Vec::new();
     // The node may close or reset the connection.
@@ -98,7 +98,7 @@ async fn nothing_is_read_before_the_handshake() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_address_is_unreachable() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::on_sockets(1).await;
     let member = &cluster.processes[0];
     let node = member.node();
     let asked = member.run(async move { node.hello("127.0.0.99:1").await }).await;
@@ -110,13 +110,15 @@ async fn an_unused_address_is_unreachable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_wrong_secret_is_excluded() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::on_sockets(3).await;
     cluster.put("k", "1").await;
     cluster.agree().await;
     let leader = cluster.leader().await;
     let (mut config, store) = cluster.kill((leader + 1) % 3);
     config.secret = Secret::new("guess");
-    let stranger = Process::start(config.clone(), store.clone()).await.unwrap();
+    // So that it campaigns during the test.
+    config.timing = Timing::quick();
+    let stranger = Process::start_on_sockets(config, store).await;
     cluster.put("k", "2").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let records = stranger.records();
@@ -128,7 +130,7 @@ async fn a_member_with_a_wrong_secret_is_excluded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_node_is_refused() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::on_sockets(3).await;
     for number in 0..20 {
         cluster.put(&format!("k{number}"), "1").await;
     }
@@ -178,7 +180,7 @@ fn certificates() -> (Tls, Tls) {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_certificates_only_nodes_with_a_valid_one_connect() {
     let (ours, foreign) = certificates();
-    let cluster = Cluster::start_with(3, Some(ours), Timing::quick()).await;
+    let cluster = Cluster::on_sockets_with(3, Some(ours), without_timeouts()).await;
     cluster.put("k", "1").await;
     cluster.agree().await;
     let member = &cluster.processes[0];
@@ -194,7 +196,7 @@ async fn with_certificates_only_nodes_with_a_valid_one_connect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_leave_from_the_nodes_own_address() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::on_sockets(3).await;
     cluster.put("k", "1").await;
     let sockets = || {
         let table = String::from_utf8(

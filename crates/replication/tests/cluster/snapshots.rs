@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::testing::Ending;
+use aryavarth_replication::simulation::{Kind, Pace};
 use aryavarth_replication::{Basis, EntryIndex, NodeId};
 
-use crate::harness::{Cluster, Process, batch, eventually, wait_caught_up};
+use crate::harness::{Cluster, PACE, Process, batch, eventually, wait_caught_up};
 
 async fn purge_all(process: &Process) -> EntryIndex {
     let group = process.group();
@@ -17,7 +17,7 @@ async fn purge_all(process: &Process) -> EntryIndex {
     applied
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_node_catches_up_by_snapshot_during_writes() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..500 {
@@ -59,7 +59,7 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
     assert!(newcomer.purged.is_some(), "it came by a snapshot");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..50 {
@@ -78,19 +78,19 @@ async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
     for process in &cluster.processes {
         purge_all(process).await;
     }
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     let records = cluster.agree().await;
     assert_eq!(records.len(), 50);
     assert!(records.keys().all(|key| key.starts_with(b"new-")));
     // It restarts from what it was sent.
     let (config, store) = cluster.kill(2);
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     cluster.put("after", "1").await;
     assert_eq!(cluster.agree().await.len(), 51);
 }
 
 /// Its installation takes a while where there is much to remove.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("removed", "1").await;
@@ -105,21 +105,24 @@ async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     for process in &cluster.processes {
         purge_all(process).await;
     }
-    store.set_ending(Ending::Held);
-    cluster.processes.push(Process::start(config, store.clone()).await.unwrap());
-    eventually(|| store.has_held_snapshot().then_some(())).await.expect("a snapshot comes");
+    let slow = 3 * cluster.timing.election_max;
+    let receiver = cluster.start_node(config, store).await;
+    receiver.set_pace(Pace { work: slow..=slow, ..PACE });
+    let receiver = receiver.group();
+    let is_complete = || cluster.links().arrived.lock().get(&Kind::SnapshotEnd).copied();
+    eventually(is_complete).await.expect("a snapshot comes");
     let sender = cluster.leader().await;
     cluster.kill(sender);
     // Long enough for the other one to ask for votes.
     tokio::time::sleep(Duration::from_millis(2 * cluster.timing.election_max)).await;
-    assert!(store.has_held_snapshot());
-    store.set_ending(Ending::Free);
+    assert!(receiver.status().purged.is_none(), "the installation is still under way");
+    cluster.processes[1].set_pace(PACE);
     cluster.put("k", "3").await;
     let records = cluster.agree().await;
     assert_eq!(records, [(b"k".to_vec(), b"3".to_vec())].into());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_contains_the_newest_members() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
@@ -144,7 +147,7 @@ async fn a_snapshot_contains_the_newest_members() {
     for process in &cluster.processes {
         purge_all(process).await;
     }
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     cluster.agree().await;
     let returned = cluster.processes.last().unwrap();
     let knows = || {
@@ -154,7 +157,7 @@ async fn a_snapshot_contains_the_newest_members() {
     eventually(knows).await.expect("it knows the fourth member");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_applied_entries_are_purged() {
     let cluster = Cluster::start(1).await;
     let process = &cluster.processes[0];
@@ -170,7 +173,7 @@ async fn only_applied_entries_are_purged() {
 }
 
 /// What the only voter cannot read, no other node has.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     let mut cluster = Cluster::start(1).await;
     for number in 0..50 {
@@ -179,7 +182,7 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     // It comes back with nothing of its log in memory.
     let (config, store) = cluster.kill(0);
     store.rot(b"<30>");
-    cluster.processes.push(Process::start(config, store).await.unwrap());
+    cluster.start_node(config, store).await;
     cluster.put("other", "1").await;
     let joining = cluster.add(4).await;
     let (node, address) = (joining.id(), joining.address());

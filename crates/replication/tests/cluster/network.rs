@@ -1,0 +1,35 @@
+//! A simulated network in which each message takes a millisecond.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aryavarth_replication::NodeId;
+use aryavarth_replication::simulation::{Delivery, Kind, NetworkModel, SimMessage};
+use parking_lot::Mutex;
+
+#[derive(Default)]
+pub struct Links {
+    /// For each node, the nodes that its messages do not reach.
+    pub cut: Mutex<BTreeMap<NodeId, Vec<NodeId>>>,
+    /// The kinds of all messages that have arrived.
+    pub arrived: Mutex<BTreeSet<Kind>>,
+    /// The bytes of snapshots that have arrived.
+    pub snapshot_bytes: Mutex<u64>,
+}
+
+impl NetworkModel for Links {
+    fn delivery(&self, message: &SimMessage) -> Delivery {
+        let delay = Some(Duration::from_millis(1));
+        if self.cut.lock().get(&message.from).is_some_and(|cut| cut.contains(&message.to)) {
+            return Delivery { breaks: delay, ..Delivery::default() };
+        }
+        Delivery { arrives: delay, ..Delivery::default() }
+    }
+
+    fn arrived(&self, message: &SimMessage) {
+        self.arrived.lock().insert(message.kind);
+        if message.kind == Kind::SnapshotChunk {
+            *self.snapshot_bytes.lock() += message.bytes as u64;
+        }
+    }
+}
