@@ -422,13 +422,6 @@ impl ClusterNode {
         }
     }
 
-    /// Stops at once, as if the process had died.
-    #[cfg(test)]
-    pub(crate) fn kill(&self) {
-        let runtime = self.runtime.lock().take();
-        runtime.expect("it was not killed before").shutdown_timeout(Duration::from_secs(10));
-    }
-
     /// Stops all groups, and closes the connections to other nodes.
     pub fn stop(&self) {
         if let Some(member) = self.member.get() {

@@ -29,16 +29,18 @@ impl ClusterNode {
     /// The state of the cluster, from the leader of the meta group; if there is none, as this node
     /// knows it. Blocks.
     pub fn status(&self) -> Result<ClusterStatus, NodeError> {
-        let member = Arc::clone(self.member_or_advice()?);
-        self.handle().block_on(async move {
-            let topology = member.topology().ok_or(NodeError::NoCluster)?;
-            let news = overview(&member, &topology).await;
-            let topology = match news.topology.as_deref().map(Topology::decode) {
-                Some(Ok(newer)) => Arc::new(newer),
-                _ => topology,
-            };
-            Ok(Report::of(&news, &topology, &member).status())
-        })
+        self.handle().block_on(self.collect_status())
+    }
+
+    pub(crate) async fn collect_status(&self) -> Result<ClusterStatus, NodeError> {
+        let member = self.member_or_advice()?;
+        let topology = member.topology().ok_or(NodeError::NoCluster)?;
+        let news = overview(member, &topology).await;
+        let topology = match news.topology.as_deref().map(Topology::decode) {
+            Some(Ok(newer)) => Arc::new(newer),
+            _ => topology,
+        };
+        Ok(Report::of(&news, &topology, member).status())
     }
 
     /// The settings and users of the reachable nodes of a status. Blocks.

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use aryavarth::KvStore;
 use aryavarth_replication::Identity;
 use aryavarth_topology::{
     ClusterId, NewNode, ReplicationFactor, ShardCount, ShardMap, Sharding, Topology,
 };
 
 use super::harness::{FakeHost, Place, SHARDS, await_stable, found, replicated};
+use super::world::World;
 use crate::member::Member;
 use crate::membership::founding::FIRST;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::node::NodeContext;
-use crate::{Host, Start, runtime};
+use crate::{Host, Start};
 
 /// The last step that was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +39,7 @@ fn begin(place: &Place, until: Interrupted) {
     if until == Interrupted::IdentityFileWritten {
         return;
     }
-    let store = KvStore::open(place.directory.path()).unwrap();
+    let store = place.open_store();
     let host: Arc<dyn Host> = Arc::new(FakeHost { lost_after: None, ended: Default::default() });
     let options = Arc::new(place.options());
     let context = NodeContext {
@@ -55,11 +55,11 @@ fn begin(place: &Place, until: Interrupted) {
     let phase =
         Phase::Member { cluster: CLUSTER, node: FIRST, shards, replicas: StoreContent::Replicas };
     let noted = IdentityFile { phase, ..identity_file };
-    let running = runtime().unwrap();
+    let machine = place.world.new_host();
     let address = place.peer.to_string();
     let peer = place.peer.to_string().parse().unwrap();
     let client = place.client.to_string().parse().unwrap();
-    running.block_on(async {
+    place.world.run(&machine, async {
         let member = Member::assemble(context, noted, identity, None).await.unwrap();
         let half = groups.clone().take(2);
         match until {
@@ -92,12 +92,14 @@ fn begin(place: &Place, until: Interrupted) {
             member.write_first(topology).await.unwrap();
         }
     });
-    running.shutdown_timeout(std::time::Duration::from_secs(10));
+    place.world.kill(&machine, place.peer);
     store.close().unwrap();
 }
 
 #[test]
 fn an_interrupted_founding_is_completed_at_the_next_start() {
+    let world = World::new();
+    let _entered = world.enter();
     let steps = [
         Interrupted::IdentityFileWritten,
         Interrupted::GroupsMade,
@@ -107,8 +109,8 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
         Interrupted::TopologyWritten,
     ];
     for (number, until) in steps.into_iter().enumerate() {
-        let mut place = Place::new();
-        let standalone = KvStore::open(place.directory.path()).unwrap();
+        let mut place = Place::new(&world);
+        let standalone = place.open_store();
         standalone.set("old", "1").unwrap();
         standalone.close().unwrap();
         begin(&place, until);
@@ -131,17 +133,19 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn keys_from_before_an_interrupted_founding_are_replicated() {
-    let mut place = Place::new();
-    let standalone = KvStore::open(place.directory.path()).unwrap();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut place = Place::new(&world);
+    let standalone = place.open_store();
     for number in 0..20 {
         standalone.set(format!("old-{number}"), "1").unwrap();
     }
     standalone.close().unwrap();
     begin(&place, Interrupted::SomePurged);
     place.start(Start::Resume).unwrap();
-    let (mut second, mut third) = (Place::new(), Place::new());
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
     second.join(&place);
     third.join(&place);
     await_stable(&[&place, &second, &third], 3, 3);

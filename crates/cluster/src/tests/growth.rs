@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use aryavarth::KvStore;
-use aryavarth_testkit::eventually_some;
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding,
 };
 
 use super::harness::{Place, await_stable, found, replicated, write};
+use super::world::World;
 use crate::Start;
 use crate::peers::messages::AdminRequest;
 use crate::status::Condition;
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
-    let mut first = Place::new();
-    let standalone = KvStore::open(first.directory.path()).unwrap();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut first = Place::new(&world);
+    let standalone = first.open_store();
     for number in 0..50 {
         standalone.set(format!("old-{number}"), number.to_string()).unwrap();
     }
@@ -26,7 +26,8 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     await_stable(&[&first], 1, 1);
     write(&[&first], "alone", "1");
 
-    let (mut second, mut third) = (Place::new(), Place::new());
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
     second.join(&first);
     third.join(&second);
     await_stable(&[&first, &second, &third], 3, 3);
@@ -36,7 +37,8 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     }
     replicated(&[&first, &second, &third], "alone", "1");
 
-    let (mut fourth, mut fifth) = (Place::new(), Place::new());
+    let mut fourth = Place::new(&world);
+    let mut fifth = Place::new(&world);
     fourth.join(&third);
     fifth.join(&first);
     let all = [&first, &second, &third, &fourth, &fifth];
@@ -44,21 +46,21 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     for (key, value) in [("old-7", "7"), ("alone", "1"), ("three", "3")] {
         replicated(&all, key, value);
     }
-    eventually_some("all is well", || {
-        let status = fourth.running().node.status().unwrap();
+    world.eventually("all is well", || {
+        let status = fourth.running().run(fourth.running().node.collect_status()).unwrap();
         ((status.nodes.len(), status.summary.state) == (5, Condition::Ok)).then_some(())
     });
 
     // A drained node stays in the cluster without replicas.
     let drained = second.id();
-    fifth.running().node.request(AdminRequest::Drain(drained.0)).unwrap();
-    eventually_some("a drained node is empty", || {
+    fifth.running().request(AdminRequest::Drain(drained.0)).unwrap();
+    world.eventually("a drained node is empty", || {
         let topology = first.running().topology();
         let empty = topology.groups_of(drained).next().is_none();
         (empty && second.running().shards.groups().next().is_none()).then_some(())
     });
     let keys = || second.running().store.len();
-    eventually_some("it holds no keys", || (keys() == 0).then_some(()));
+    world.eventually("it holds no keys", || (keys() == 0).then_some(()));
     assert_eq!(
         first.running().topology().node(drained).unwrap().state,
         NodeState::Draining,
@@ -66,17 +68,17 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     );
     // The same request again changes nothing.
     let epoch = first.running().topology().epoch();
-    first.running().node.request(AdminRequest::Drain(drained.0)).unwrap();
+    first.running().request(AdminRequest::Drain(drained.0)).unwrap();
     assert_eq!(first.running().topology().epoch(), epoch);
     // After a crash it is the same node, not one that has lost its log.
     second.kill();
     second.start(Start::Resume).unwrap();
     // A removed node is notified, and stops.
-    third.running().node.request(AdminRequest::Remove(drained.0)).unwrap();
-    eventually_some("it is removed", || {
+    third.running().request(AdminRequest::Remove(drained.0)).unwrap();
+    world.eventually("it is removed", || {
         first.running().topology().node(drained).is_none().then_some(())
     });
-    let why = eventually_some("it is notified", || second.running().ended());
+    let why = world.eventually("it is notified", || second.running().ended());
     assert!(why.contains("removed"), "{why}");
     let rest = [&first, &third, &fourth, &fifth];
     await_stable(&rest, 3, 3);
@@ -84,9 +86,10 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_node_is_replaced() {
-    let mut places: Vec<Place> = (0..4).map(|_| Place::new()).collect();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(4)));
     places[0].start(found()).unwrap();
     for joiner in 1..4 {
@@ -100,22 +103,23 @@ fn a_lost_node_is_replaced() {
     // It stops gracefully, and does not return in time.
     dead.stop();
     let rest: Vec<&Place> = places.iter().collect();
-    eventually_some("it is removed", || {
+    world.eventually("it is removed", || {
         rest[0].running().topology().node(id).is_none().then_some(())
     });
     await_stable(&rest, 3, 3);
     replicated(&rest, "k", "v");
     // It returns too late.
     dead.start(Start::Resume).unwrap();
-    let why = eventually_some("it is notified", || dead.running().ended());
+    let why = world.eventually("it is notified", || dead.running().ended());
     assert!(why.contains("join again"), "{why}");
 }
 
 /// With three nodes no other node can take its place, so it is welcome even after hours.
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_removed_node_without_a_replacement_may_return() {
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(3)));
     places[0].start(found()).unwrap();
     for joiner in 1..3 {
@@ -128,12 +132,12 @@ fn a_removed_node_without_a_replacement_may_return() {
     away.kill();
     let rest: Vec<&Place> = places.iter().collect();
     let state = |place: &Place| place.running().topology().node(id).map(|node| node.state);
-    eventually_some("it is marked as gone", || {
+    world.eventually("it is marked as gone", || {
         (state(rest[0]) == Some(NodeState::Gone)).then_some(())
     });
     write(&rest, "k", "v");
     away.start(Start::Resume).unwrap();
-    eventually_some("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
+    world.eventually("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
     let all = [rest[0], rest[1], &away];
     await_stable(&all, 3, 3);
     replicated(&all, "k", "v");
@@ -141,9 +145,10 @@ fn a_removed_node_without_a_replacement_may_return() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn concurrent_admin_requests_are_applied_one_after_the_other() {
-    let mut places: Vec<Place> = (0..4).map(|_| Place::new()).collect();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
     places[0].start(found()).unwrap();
     for joiner in 1..4 {
         let (members, joiners) = places.split_at_mut(joiner);
@@ -153,12 +158,9 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     await_stable(&all, 3, 3);
     // Either of them can be drained, but not both.
     let (one, other) = (all[2].id().0, all[3].id().0);
-    let drain = |asked: &Place, node| asked.running().node.request(AdminRequest::Drain(node));
-    let (first, second) = std::thread::scope(|scope| {
-        let first = scope.spawn(|| drain(all[0], one));
-        let second = scope.spawn(|| drain(all[1], other));
-        (first.join().unwrap(), second.join().unwrap())
-    });
+    let first = all[0].running().node.send_admin_request(AdminRequest::Drain(one));
+    let second = all[1].running().node.send_admin_request(AdminRequest::Drain(other));
+    let (first, second) = all[0].running().run(futures_util::future::join(first, second));
     let (refused, kept) = match (first, second) {
         (Ok(()), Err(error)) => (error.to_string(), other),
         (Err(error), Ok(())) => (error.to_string(), one),
@@ -168,8 +170,8 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     let state = |node| all[0].running().topology().node(NodeId(node)).unwrap().state;
     assert_eq!(state(kept), NodeState::Active);
     // FORCE drains it all the same.
-    all[1].running().node.request(AdminRequest::DrainForced(kept)).unwrap();
-    eventually_some("both are empty", || {
+    all[1].running().request(AdminRequest::DrainForced(kept)).unwrap();
+    world.eventually("both are empty", || {
         let topology = all[0].running().topology();
         let empty = |node| topology.groups_of(NodeId(node)).next().is_none();
         (empty(one) && empty(other)).then_some(())
@@ -177,26 +179,27 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
     places[0].start(found()).unwrap();
     let member = places[0].peer.to_string();
     for place in &mut places[1..] {
         let waiting = place.start(Start::Resume).unwrap();
         assert!(waiting.node.member().is_none());
-        waiting.node.meet(member.clone()).unwrap();
-        eventually_some("it is met", || waiting.node.member().map(|_| ()));
+        waiting.run(async { waiting.node.meet(member.clone()) }).unwrap();
+        world.eventually("it is met", || waiting.node.member().map(|_| ()));
     }
     let all: Vec<&Place> = places.iter().collect();
     await_stable(&all, 3, 3);
     let to = all[2].id();
-    all[1].running().node.request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
+    all[1].running().request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
     let shards = all[0].running().topology().shards();
-    eventually_some("it leads all", || {
+    world.eventually("it leads all", || {
         shards.shards().all(|shard| all[2].running().leads(shard)).then_some(())
     });
-    all[0].running().node.request(AdminRequest::Rebalance).unwrap();
+    all[0].running().request(AdminRequest::Rebalance).unwrap();
     await_stable(&all, 3, 3);
 }
 
@@ -207,28 +210,31 @@ fn shards(place: &Place) -> Vec<ShardId> {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
-    let mut first = Place::new();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut first = Place::new(&world);
     let sharding = Sharding::Growing(ShardCount::new(8).unwrap());
     first.start(Start::Found { shards: sharding, factor: ReplicationFactor::Three }).unwrap();
     await_stable(&[&first], 1, 1);
     let keys = || (0..60).map(|number| format!("key-{number}"));
     keys().for_each(|key| write(&[&first], &key, "old"));
-    let (mut second, mut third, mut fourth) = (Place::new(), Place::new(), Place::new());
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
+    let mut fourth = Place::new(&world);
     second.join(&first);
     third.join(&first);
     let three = [&first, &second, &third];
     let are_two = |places: &[&Place]| {
         places.iter().all(|place| shards(place) == [1, 5].map(ShardId)).then_some(())
     };
-    eventually_some("there are two shards", || are_two(&three));
+    world.eventually("there are two shards", || are_two(&three));
     await_stable(&three, 3, 3);
     keys().for_each(|key| replicated(&three, &key, "old"));
-    eventually_some(
+    world.eventually(
         "each node says that it has the clients' keys, and not how many are its own",
         || {
-            let status = first.running().node.status().ok()?;
+            let status = first.running().run(first.running().node.collect_status()).ok()?;
             status.nodes.iter().all(|node| node.keys == Some(60)).then_some(())
         },
     );

@@ -4,26 +4,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{KvStore, WriteBatch};
-use aryavarth_replication::Messages;
-use aryavarth_replication::{Basis, Secret, Timing};
+use aryavarth::disk::sim::SimDisk;
+use aryavarth::{Durability, KvStore, Options, WriteBatch};
+use aryavarth_replication::{Basis, Messages, Secret, Timing, simulation};
 use aryavarth_settings::OnCorruption;
-use aryavarth_testkit::{eventually_some, free_port};
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 
+use super::world::World;
 use crate::member::Member;
 use crate::reserved::group_of;
 use crate::{
-    ClusterNode, ClusterOptions, DataDir, Host, Later, LocalShards, NodeError, Policy, Start,
-    Views, runtime,
+    AdminRequest, ClusterNode, ClusterOptions, DataDir, Host, Later, LocalShards, NodeContext,
+    NodeError, Policy, Start,
 };
 
 pub const SHARDS: u16 = 3;
+pub const DIRECTORY: &str = "/node";
 
 /// A server without clients.
 pub struct FakeHost {
@@ -87,25 +87,22 @@ impl Host for FakeHost {
 }
 
 /// A node's directory and settings, and the node while it runs.
-pub struct Place {
-    pub directory: TempDir,
+pub struct Place<'w> {
+    pub world: &'w World,
+    pub disk: SimDisk,
     pub peer: SocketAddr,
     pub client: SocketAddr,
-    pub secret: &'static str,
     pub lost_after: Option<Duration>,
-    pub running: Option<Running>,
+    pub running: Option<Running<'w>>,
 }
 
-pub struct Running {
+pub struct Running<'w> {
+    world: &'w World,
+    machine: simulation::Host,
     pub node: Arc<ClusterNode>,
     pub store: KvStore,
     pub shards: Arc<LocalShards>,
     pub host: Arc<FakeHost>,
-}
-
-/// A free address.
-pub fn free() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], free_port("127.0.0.1")))
 }
 
 pub fn found() -> Start {
@@ -113,20 +110,25 @@ pub fn found() -> Start {
     Start::Found { shards, factor: ReplicationFactor::Three }
 }
 
-impl Place {
-    pub fn new() -> Place {
+impl<'w> Place<'w> {
+    pub fn new(world: &'w World) -> Place<'w> {
         Place {
-            directory: tempfile::tempdir().unwrap(),
-            peer: free(),
-            client: free(),
-            secret: "open sesame",
+            world,
+            disk: world.new_disk(),
+            peer: world.new_address(),
+            client: world.new_address(),
             lost_after: None,
             running: None,
         }
     }
 
     pub fn data_dir(&self) -> DataDir {
-        DataDir::new(self.directory.path())
+        DataDir::on(Arc::new(self.disk.clone()), DIRECTORY)
+    }
+
+    pub fn open_store(&self) -> KvStore {
+        let options = Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
+        KvStore::open_with(DIRECTORY, options).unwrap()
     }
 
     pub fn options(&self) -> ClusterOptions {
@@ -137,53 +139,53 @@ impl Place {
             client: self.client.to_string().parse().unwrap(),
             sentinel: None,
             zone: None,
-            secret: Secret::new(self.secret),
+            secret: Secret::new("open sesame"),
             tls: None,
-            timing: Timing { connect: 1_000, ..Timing::quick() },
+            timing: Timing::quick(),
             newest_version: aryavarth_topology::ClusterVersion::NEWEST,
-            #[cfg(feature = "simulated-cluster")]
-            simulated: None,
+            simulated: Some(self.world.simulated.clone()),
         }
     }
 
-    pub fn start(&mut self, start: Start) -> Result<&Running, NodeError> {
-        let store = KvStore::open(self.directory.path()).unwrap();
-        self.start_on(store, start)
+    pub fn start(&mut self, start: Start) -> Result<&Running<'w>, NodeError> {
+        self.start_on(self.open_store(), start)
     }
 
     /// As `start`, with an open store.
-    pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running, NodeError> {
-        let (shards, views) = (Arc::<LocalShards>::default(), Arc::<Views>::default());
+    pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running<'w>, NodeError> {
+        let shards = Arc::<LocalShards>::default();
         let host = Arc::new(FakeHost { lost_after: self.lost_after, ended: Mutex::default() });
-        let parts = (store.clone(), Arc::clone(&shards), views);
-        let started = ClusterNode::start(
-            runtime().unwrap(),
-            self.options(),
-            parts,
-            Arc::clone(&host) as Arc<dyn Host>,
-            start,
-        );
-        match started {
+        let context = NodeContext {
+            options: Arc::new(self.options()),
+            store: store.clone(),
+            shards: Arc::clone(&shards),
+            views: Arc::default(),
+            host: Arc::clone(&host) as Arc<dyn Host>,
+        };
+        let world = self.world;
+        let machine = world.new_host();
+        match world.run(&machine, ClusterNode::start_simulated(context, start)) {
             Ok(node) => {
-                self.running = Some(Running { node, store, shards, host });
+                self.running = Some(Running { world, machine, node, store, shards, host });
                 Ok(self.running.as_ref().unwrap())
             }
             Err(error) => {
+                world.kill(&machine, self.peer);
                 store.close().unwrap();
                 Err(error)
             }
         }
     }
 
-    pub fn join(&mut self, member: &Place) -> &Running {
+    pub fn join(&mut self, member: &Place) -> &Running<'w> {
         let member = member.peer.to_string();
         self.start(Start::Join { member }).unwrap();
         let running = self.running();
-        eventually_some("it is admitted", || running.node.member().map(|_| ()));
+        self.world.eventually("it is admitted", || running.node.member().map(|_| ()));
         running
     }
 
-    pub fn running(&self) -> &Running {
+    pub fn running(&self) -> &Running<'w> {
         self.running.as_ref().unwrap()
     }
 
@@ -193,21 +195,21 @@ impl Place {
 
     /// Crashes the node.
     pub fn kill(&mut self) {
-        let Running { node, store, .. } = self.running.take().unwrap();
-        node.kill();
-        store.close().unwrap();
+        let running = self.running.take().unwrap();
+        self.world.kill(&running.machine, self.peer);
+        running.store.close().unwrap();
     }
 
     /// Stops the node gracefully.
     pub fn stop(&mut self) {
-        let Running { node, store, .. } = self.running.take().unwrap();
-        node.transfer_leaderships();
-        node.stop();
-        store.close().unwrap();
+        let running = self.running();
+        running.run(running.member().transfer_all_leaderships());
+        running.run(running.member().stop());
+        self.kill();
     }
 }
 
-impl Drop for Place {
+impl Drop for Place<'_> {
     fn drop(&mut self) {
         if self.running.is_some() {
             self.kill();
@@ -215,7 +217,16 @@ impl Drop for Place {
     }
 }
 
-impl Running {
+impl Running<'_> {
+    /// Runs `work` on this node.
+    pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        self.world.run(&self.machine, work)
+    }
+
+    pub fn request(&self, request: AdminRequest) -> Result<(), NodeError> {
+        self.run(self.node.send_admin_request(request))
+    }
+
     pub fn member(&self) -> &Arc<Member> {
         self.node.member().unwrap()
     }
@@ -239,21 +250,21 @@ impl Running {
 
 /// Writes a key through the leader of its shard.
 pub fn write(places: &[&Place], key: &str, value: &str) {
-    eventually_some("a write goes through", || {
+    places[0].world.eventually("a write goes through", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let leader = places.iter().find(|place| place.running().leads(shard))?.running();
         let group = leader.shards.of(shard).group()?;
         let mut batch = WriteBatch::new();
         batch.set(key, value);
         let proposed = group.propose(Arc::new(batch), Basis::Anything);
-        leader.node.handle().block_on(proposed).ok()
+        leader.run(proposed).ok()
     });
 }
 
 /// Waits until the cluster is stable: no replica moves, each group has a leader and this number of
 /// voters, and leaderships are balanced.
 pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
-    eventually_some("the cluster comes to rest", || {
+    places[0].world.eventually("the cluster comes to rest", || {
         let topology = places[0].running().topology();
         let agreed =
             places.iter().all(|place| place.running().topology().epoch() == topology.epoch());
@@ -285,7 +296,7 @@ pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
 
 /// Waits until all replicas of its shard have a key.
 pub fn replicated(places: &[&Place], key: &str, value: &str) {
-    eventually_some("a key is on all replicas", || {
+    places[0].world.eventually("a key is on all replicas", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let mut holders = places
             .iter()

@@ -1,15 +1,15 @@
-//! Nodes stop, crash and restart, also at another address.
+//! Nodes stop, crash and restart.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use aryavarth::{EntryIndex, KvStore, SEGMENTS, UnixMillis, WriteBatch};
 use aryavarth_replication::Basis;
-use aryavarth_testkit::eventually_some;
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
 
-use super::harness::{Place, Running, await_stable, found, free, replicated, write};
+use super::harness::{DIRECTORY, Place, Running, await_stable, found, replicated, write};
+use super::world::World;
 use crate::Start;
 use crate::heartbeat::receiver;
 use crate::meta_group::stored_topology;
@@ -18,8 +18,8 @@ use crate::placement::orders;
 use crate::reserved::{TOPOLOGY, clock_key, group_of};
 use crate::shards::log_purge::LogPurger;
 
-fn three() -> Vec<Place> {
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
+fn three(world: &World) -> Vec<Place<'_>> {
+    let mut places: Vec<Place> = (0..3).map(|_| Place::new(world)).collect();
     places[0].start(found()).unwrap();
     for joiner in 1..3 {
         let (members, joiners) = places.split_at_mut(joiner);
@@ -29,13 +29,15 @@ fn three() -> Vec<Place> {
     places
 }
 
-fn all(places: &[Place]) -> Vec<&Place> {
+fn all<'a>(places: &'a [Place]) -> Vec<&'a Place<'a>> {
     places.iter().collect()
 }
 
 #[test]
 fn all_nodes_crash_and_restart() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     write(&all(&places), "k", "1");
     places.iter_mut().for_each(Place::kill);
     for place in &mut places {
@@ -48,18 +50,14 @@ fn all_nodes_crash_and_restart() {
 }
 
 /// Corrupts the value of a reserved key on a stopped node, and opens its store.
-#[expect(clippy::disallowed_methods, reason = "the bits flip below the store")]
 fn rot(place: &Place, key: &[u8]) -> KvStore {
-    let store = KvStore::open(place.directory.path()).unwrap();
-    // In place, because the store has mapped the file.
-    for file in std::fs::read_dir(place.directory.path().join(SEGMENTS)).unwrap() {
-        let path = file.unwrap().path();
-        let bytes = std::fs::read(&path).unwrap();
+    let store = place.open_store();
+    let segments = Path::new(DIRECTORY).join(SEGMENTS);
+    for (path, _) in place.disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
+        let bytes = place.disk.contents(path);
         let found = bytes.windows(key.len()).enumerate();
-        let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-        for (place, _) in found.filter(|(_, window)| *window == key) {
-            let value = place + key.len();
-            file.write_all_at(&[!bytes[value]], value as u64).unwrap();
+        for (offset, _) in found.filter(|(_, window)| *window == key) {
+            place.disk.flip_bit(path, (offset + key.len()) as u64, 0);
         }
     }
     assert!(store.get(key).unwrap_err().is_corruption());
@@ -70,13 +68,14 @@ fn rot(place: &Place, key: &[u8]) -> KvStore {
 fn purge(running: &Running, shard: ShardId) {
     let group = running.shards.of(shard).group().unwrap();
     let applied = group.applied().unwrap().index;
-    running.node.handle().block_on(group.purge(applied)).unwrap();
+    running.run(group.purge(applied)).unwrap();
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     let topology = places[2].running().topology();
     // The log entry is no longer needed.
     purge(places[2].running(), META_GROUP);
@@ -85,27 +84,28 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
     let running = places[2].start_on(store, Start::Resume).unwrap();
     assert_eq!(running.topology().nodes().len(), topology.nodes().len());
     running.member().corruption.repairs.look();
-    eventually_some("it is replaced", || places[2].running().ended());
+    world.eventually("it is replaced", || places[2].running().ended());
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     let leader = |places: &[Place]| places.iter().position(|it| it.running().leads(META_GROUP));
-    let first = eventually_some("the meta group is led", || leader(&places));
+    let first = world.eventually("the meta group is led", || leader(&places));
     let running = places[first].running();
     let group = running.shards.of(META_GROUP).group().unwrap();
     let mut batch = WriteBatch::new();
     batch.set(TOPOLOGY, "a value of a client");
-    running.node.handle().block_on(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
-    eventually_some("all nodes have the value", || {
+    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
+    world.eventually("all nodes have the value", || {
         let read = |place: &Place| place.running().store.get(TOPOLOGY).unwrap();
         let is_there = |place| read(place).as_deref() == Some(&b"a value of a client"[..]);
         all(&places).into_iter().all(is_there).then_some(())
     });
     places.iter_mut().for_each(Place::stop);
-    let error = stored_topology(&KvStore::open(places[0].directory.path()).unwrap()).unwrap_err();
+    let error = stored_topology(&places[0].open_store()).unwrap_err();
     assert!(error.to_string().contains("reserved key"), "{error}");
     for place in &mut places {
         place.start(Start::Resume).unwrap();
@@ -113,51 +113,53 @@ fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     await_stable(&all(&places), 3, 3);
     write(&all(&places), "k", "1");
     let change = Change::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
-    eventually_some("the topology is changed", || {
+    world.eventually("the topology is changed", || {
         let leads = places[leader(&places)?].running();
-        leads.node.handle().block_on(leads.member().meta.log(&change)).ok()
+        leads.run(leads.member().meta.log(&change)).ok()
     });
-    eventually_some("all nodes have a valid topology", || {
+    world.eventually("all nodes have a valid topology", || {
         let read = |place: &Place| stored_topology(&place.running().store).ok().flatten();
         all(&places).into_iter().all(|place| read(place).is_some()).then_some(())
     });
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     let shard = group_of(places[0].running().shards.slots(), b"k");
     let leader = |places: &[Place]| places.iter().position(|place| place.running().leads(shard));
-    let first = eventually_some("the shard is led", || leader(&places));
+    let first = world.eventually("the shard is led", || leader(&places));
     let running = places[first].running();
     let mut batch = WriteBatch::new();
     batch.set(clock_key(shard), running.store.now().0.to_le_bytes()).set("k", "v");
     let group = running.shards.of(shard).group().unwrap();
-    running.node.handle().block_on(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
+    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
     replicated(&all(&places), "k", "v");
     let corrupt = (first + 1) % 3;
     purge(places[corrupt].running(), shard);
     places[corrupt].stop();
     let store = rot(&places[corrupt], &clock_key(shard));
     places[corrupt].start_on(store, Start::Resume).unwrap();
-    eventually_some("leadership is transferred to the corrupt node", || {
+    world.eventually("leadership is transferred to the corrupt node", || {
         let leads = places[leader(&places)?].running();
         let to = places[corrupt].id();
-        let handed = leads.node.handle().block_on(leads.member().transfers.transfer(shard, to));
+        let handed = leads.run(leads.member().transfers.transfer(shard, to));
         handed.ok()
     });
-    let serves = eventually_some("another node leads", || leader(&places));
+    let serves = world.eventually("another node leads", || leader(&places));
     assert_ne!(serves, corrupt);
-    eventually_some("it is replaced", || places[corrupt].running().ended());
+    world.eventually("it is replaced", || places[corrupt].running().ended());
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     let shard = group_of(places[0].running().shards.slots(), b"k");
-    let leader = eventually_some("the shard is led", || {
+    let leader = world.eventually("the shard is led", || {
         (0..3).find(|place| places[*place].running().leads(shard))
     });
     let running = places[leader].running();
@@ -165,13 +167,13 @@ fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
     let mut batch = WriteBatch::new();
     let deadline = UnixMillis(running.store.now().0 + 3_600_000);
     batch.set_expiring("k", "v", deadline);
-    running.node.handle().block_on(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
+    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
     assert!(running.shards.of(shard).is_ready());
     let others: Vec<usize> = (0..3).filter(|place| *place != leader).collect();
     others.iter().for_each(|place| places[*place].kill());
     let local = places[leader].running().shards.of(shard);
     let term = group.leadership().borrow().term;
-    eventually_some("it would have to take over", || (!local.is_ready()).then_some(()));
+    world.eventually("it would have to take over", || (!local.is_ready()).then_some(()));
     assert_eq!(group.leadership().borrow().term, term, "it is another term");
     for place in others {
         places[place].start(Start::Resume).unwrap();
@@ -182,7 +184,9 @@ fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
 
 #[test]
 fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_start() {
-    let mut place = Place::new();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut place = Place::new(&world);
     let member = Arc::clone(place.start(found()).unwrap().member());
     let node = NodeId(2);
     let receive = |run, number, synced| {
@@ -194,7 +198,7 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
     receive(8, 1, 200);
     assert_eq!(member.rollback.progress_of(node).synced, 200);
     let mut number = 0;
-    let synced_before = eventually_some("the third process is accepted", || {
+    let synced_before = world.eventually("the third process is accepted", || {
         number += 1;
         Some(receive(9, number, 150).synced_before).filter(|synced| *synced > 0)
     });
@@ -202,32 +206,14 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
-fn a_node_restarts_at_another_address() {
-    let mut places = three();
-    let id = places[1].id();
-    places[1].kill();
-    places[1].peer = free();
-    places[1].client = free();
-    write(&[&places[0], &places[2]], "meanwhile", "1");
-    places[1].start(Start::Resume).unwrap();
-    let peer = places[1].peer.to_string();
-    eventually_some("the topology says so", || {
-        let topology = places[0].running().topology();
-        (topology.node(id)?.peer.to_string() == peer).then_some(())
-    });
-    await_stable(&all(&places), 3, 3);
-    replicated(&all(&places), "meanwhile", "1");
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_stopping_node_transfers_its_leaderships_for_good() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     let groups: Vec<ShardId> =
         places[0].running().topology().groups().map(|(shard, _)| shard).collect();
     let place = &places[1];
-    place.running().node.transfer_leaderships();
+    place.running().run(place.running().member().transfer_all_leaderships());
     let led = groups.iter().filter(|shard| {
         let group = place.running().shards.of(**shard).group().unwrap();
         group.is_leader()
@@ -242,17 +228,13 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
             .any(|(node, heartbeat)| node == place.id() && heartbeat.leaving);
         assert!(leaves, "who has others lead knows it by then");
         for shard in &groups {
-            let asked = other
-                .running()
-                .node
-                .handle()
-                .block_on(member.transfers.transfer(*shard, place.id()));
+            let asked = other.running().run(member.transfers.transfer(*shard, place.id()));
             assert!(asked.is_err(), "it is not asked to lead");
         }
     }
     let led =
         |shard: &ShardId| places[0].running().leads(*shard) || places[2].running().leads(*shard);
-    eventually_some("others lead", || groups.iter().all(led).then_some(()));
+    world.eventually("others lead", || groups.iter().all(led).then_some(()));
     assert!(groups.iter().all(|shard| !place.running().leads(*shard)), "nothing was given back");
     assert!(groups.iter().all(|shard| !place.running().shards.of(*shard).is_closed()));
     places[1].stop();
@@ -263,12 +245,13 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn an_outdated_order_is_refused() {
-    let places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three(&world);
     let shard = ShardId(1);
     let leader =
-        eventually_some("it is led", || places.iter().find(|place| place.running().leads(shard)));
+        world.eventually("it is led", || places.iter().find(|place| place.running().leads(shard)));
     let member = Arc::clone(leader.running().member());
     let led = member.led(shard).unwrap();
     let (meta_term, _) = *member.known().leaders.get(&META_GROUP).unwrap();
@@ -281,11 +264,7 @@ fn an_outdated_order_is_refused() {
     let before = Order { config: led.config.map(|config| config - 1), ..good.clone() };
     let execute_order = |order: Order| {
         let member = Arc::clone(&member);
-        leader
-            .running()
-            .node
-            .handle()
-            .block_on(async move { orders::execute_order(&member, order).await })
+        leader.running().run(async move { orders::execute_order(&member, order).await })
     };
     for order in [deposed, earlier, before] {
         assert!(execute_order(order.clone()).is_err(), "{order:?}");
@@ -298,9 +277,10 @@ fn an_outdated_order_is_refused() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
-    let mut places = three();
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
     places[2].kill();
     let two = [&places[0], &places[1]];
     // More than the log keeps for slow followers.
@@ -310,9 +290,9 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     let shard = group_of(places[0].running().shards.slots(), b"{same}");
     for place in two {
         let member = Arc::clone(place.running().member());
-        eventually_some("the log is purged", || {
+        world.eventually("the log is purged", || {
             let mut purger = LogPurger::new(&member.lifetime, &member.context, &member.node);
-            place.running().node.handle().block_on(purger.purge_once());
+            place.running().run(purger.purge_once());
             let purged = member.node.group(shard).ok()?.status().purged?;
             (purged.index >= EntryIndex(200)).then_some(())
         });

@@ -1,4 +1,4 @@
-//! Nodes in one process: real directories, real connections, no clients.
+//! Nodes in one process: simulated time, disks and network, and no clients.
 
 mod assessment;
 mod founding;
@@ -6,3 +6,4 @@ mod growth;
 mod harness;
 mod lives;
 mod refusals;
+mod world;

@@ -1,0 +1,120 @@
+//! The simulated time and network of a test. Time passes only while the test waits.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::disk::Disk;
+use aryavarth::disk::sim::SimDisk;
+use aryavarth_replication::simulation::{
+    Delivery, Entered, Host, NetworkModel, Pace, SimMessage, SimNetwork,
+};
+use aryavarth_replication::{EngineStore, NodeStore};
+use aryavarth_topology::NodeId;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, EnterGuard, Runtime};
+
+use crate::simulation::{Simulated, Watcher};
+
+const TICK: Duration = Duration::from_millis(10);
+/// How long anything may take before a test fails.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PACE: Pace = Pace { sync: 2..=2, work: 0..=1 };
+
+/// Delivers each message after a millisecond, and leaves stores as they are.
+#[derive(Debug)]
+struct Faultless;
+
+impl NetworkModel for Faultless {
+    fn delivery(&self, _: &SimMessage) -> Delivery {
+        Delivery { arrives: Some(Duration::from_millis(1)), ..Delivery::default() }
+    }
+
+    fn arrived(&self, _: &SimMessage) {}
+}
+
+impl Watcher for Faultless {
+    fn watch(&self, _: NodeId, store: &EngineStore) -> Result<Arc<dyn NodeStore>, String> {
+        Ok(Arc::new(store.clone()))
+    }
+}
+
+pub struct World {
+    runtime: Runtime,
+    /// The host of the test itself. The clocks of all other hosts agree with it.
+    host: Host,
+    pub simulated: Simulated,
+    /// Their clocks advance with the time.
+    disks: Arc<Mutex<Vec<SimDisk>>>,
+    last_port: Cell<u16>,
+}
+
+impl World {
+    pub fn new() -> World {
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = runtime.unwrap();
+        let host = runtime.block_on(async { Host::new(0, 100 * TIMEOUT, 1_000_000, PACE) });
+        let network = SimNetwork::new(Arc::new(Faultless));
+        let simulated = Simulated { network, watcher: Arc::new(Faultless) };
+        let disks = Arc::new(Mutex::new(vec![SimDisk::new()]));
+        let clocks = Arc::clone(&disks);
+        runtime.spawn(async move {
+            loop {
+                tokio::time::sleep(TICK).await;
+                clocks.lock().iter().for_each(|disk| disk.advance(TICK));
+            }
+        });
+        World { runtime, host, simulated, disks, last_port: Cell::new(7_000) }
+    }
+
+    /// Gives the simulated time to the calls that the test itself makes to nodes.
+    pub fn enter(&self) -> (EnterGuard<'_>, Entered) {
+        (self.runtime.enter(), self.host.make_current())
+    }
+
+    pub fn new_host(&self) -> Host {
+        Host::new(self.host.random(), self.host.now(), 1_000_000, PACE)
+    }
+
+    pub fn new_disk(&self) -> SimDisk {
+        let disk = SimDisk::with_seed(self.host.random());
+        let mut disks = self.disks.lock();
+        disk.set_wall_clock(disks[0].wall_clock());
+        disks.push(disk.clone());
+        disk
+    }
+
+    /// An unused address. All are on one host.
+    pub fn new_address(&self) -> SocketAddr {
+        self.last_port.set(self.last_port.get() + 1);
+        SocketAddr::from(([127, 0, 0, 1], self.last_port.get()))
+    }
+
+    /// Lets time pass until `work` is done. Tasks that it starts belong to `host`.
+    pub fn run<T>(&self, host: &Host, work: impl Future<Output = T>) -> T {
+        let done = host.enter(|| self.runtime.block_on(tokio::time::timeout(TIMEOUT, work)));
+        done.expect("the work ends")
+    }
+
+    /// Ends all tasks of the host that listens at `peer`.
+    pub fn kill(&self, host: &Host, peer: SocketAddr) {
+        self.simulated.network.close(&peer.to_string());
+        host.kill();
+        // The tasks are dropped when their turn comes.
+        self.runtime.block_on(tokio::time::sleep(TICK));
+    }
+
+    /// Lets time pass until `found` returns a value.
+    #[track_caller]
+    pub fn eventually<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+        let deadline = self.host.now() + TIMEOUT;
+        loop {
+            if let Some(found) = found() {
+                return found;
+            }
+            assert!(self.host.now() < deadline, "not within {TIMEOUT:?}: {what}");
+            self.runtime.block_on(tokio::time::sleep(TICK));
+        }
+    }
+}
