@@ -186,6 +186,8 @@ pub struct Machine {
     pub release: ClusterVersion,
     /// The timeouts with which it starts.
     pub timing: Timing,
+    /// The settings with which it starts.
+    pub settings: Settings,
     environment: Environment,
     random: Random,
     disk: SimDisk,
@@ -262,6 +264,7 @@ impl Machine {
         let pace = Pace { sync: 1..=4, work: 0..=5 };
         Machine {
             timing: environment.timing,
+            settings: environment.settings,
             id,
             release: ClusterVersion::NEWEST,
             environment,
@@ -437,6 +440,12 @@ impl Machine {
         self.disk.set_wall_clock(wall);
     }
 
+    /// Replaces its disk by an earlier image. It must be off.
+    pub fn roll_back(&mut self, image: SimDisk) {
+        image.set_wall_clock(Disk::wall_clock(&self.disk));
+        self.disk = image;
+    }
+
     /// Starts the node on what is on the disk. It may be under way still when this returns.
     ///
     /// # Errors
@@ -517,8 +526,8 @@ impl Machine {
         };
         Setup {
             data_dir: DataDir::on(Arc::new(self.disk.clone()), HOME),
-            config: self.environment.settings.config(self.id, &mut self.random),
-            store: options(&self.disk, self.environment.settings),
+            config: self.settings.config(self.id, &mut self.random),
+            store: options(&self.disk, self.settings),
             peer: address(self.id),
             client: Address::new(&host_name(self.id), 1).expect("a name without odd letters"),
             timing: self.timing,

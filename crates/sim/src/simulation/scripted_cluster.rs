@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
+use aryavarth::{SEGMENTS, UnixMillis};
 use aryavarth_cluster::{AdminRequest, Recovery, Start, recover};
 use aryavarth_replication::Timing;
 use aryavarth_server::simulation::{ClientEnd, SimServer};
-use aryavarth_settings::{Routing, Switch};
+use aryavarth_settings::{OnCorruption, Routing, Switch};
 use aryavarth_topology::{ClusterVersion, Mode, ReplicationFactor, Sharding};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::clients::Running;
-use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
+use super::machine::{Environment, Machine, MachineId, Process, Settings, address, data_dir};
 use super::network_faults::LinkFaults;
 use super::trace::Events;
 
@@ -123,6 +123,13 @@ impl ScriptedCluster {
         (self.environment.settings.replicated, self.environment.timing) = (replicated, timing);
     }
 
+    /// Nodes that start from now on read all records once in so many seconds, and replace themselves
+    /// if their store cannot be repaired.
+    pub fn enable_repairs(&mut self, scrub_period: u64) {
+        self.environment.settings.on_damage = OnCorruption::Replace;
+        self.environment.settings.scrub_period = scrub_period;
+    }
+
     /// Replaces all faults of links.
     pub fn set_faults(&self, faults: LinkFaults) {
         self.environment.faulty_network.set_faults(faults);
@@ -140,6 +147,15 @@ impl ScriptedCluster {
     /// # Errors
     /// Why it does not start, or is not admitted.
     pub fn start(&mut self, id: MachineId) -> Result<(), String> {
+        self.launch(id)?;
+        self.await_joined(id)
+    }
+
+    /// As [`start`](ScriptedCluster::start), without waiting until the node is a member.
+    ///
+    /// # Errors
+    /// Why it does not start.
+    pub fn launch(&mut self, id: MachineId) -> Result<(), String> {
         let running = self.machines.values().find(|machine| machine.process().is_some());
         let contact =
             running.filter(|_| !self.machines.contains_key(&id)).map_or(FIRST, |it| it.id);
@@ -156,9 +172,9 @@ impl ScriptedCluster {
         };
         let machine = self.machines.entry(id).or_insert_with(new);
         (machine.release, machine.timing) = (self.release, self.environment.timing);
+        machine.settings = self.environment.settings;
         self.clocks.machines().insert(id, machine.disk().clone());
-        self.runtime.block_on(machine.start(way_in))?;
-        self.await_joined(id)
+        self.runtime.block_on(machine.start(way_in))
     }
 
     fn await_joined(&mut self, id: MachineId) -> Result<(), String> {
@@ -188,6 +204,30 @@ impl ScriptedCluster {
         let Some(machine) = self.machines.get_mut(&machine) else { return };
         self.runtime.block_on(machine.crash(plan));
         self.clocks.machines().insert(machine.id, machine.disk().clone());
+    }
+
+    /// Replaces the disk of a machine that is off by an earlier image. Its node forgets votes and
+    /// entries, so Raft's guarantees are no longer checked.
+    pub fn roll_back(&mut self, machine: MachineId, image: SimDisk) {
+        self.environment.raft_checker.end();
+        if let Some(machine) = self.machines.get_mut(&machine) {
+            machine.roll_back(image);
+        }
+    }
+
+    /// Flips a bit wherever the log of a machine has these bytes. Returns the number of places.
+    pub fn corrupt(&self, machine: MachineId, bytes: &[u8]) -> usize {
+        let Some(disk) = self.disk(machine) else { return 0 };
+        let segments = data_dir().join(SEGMENTS);
+        let mut places = 0;
+        for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
+            let contents = disk.contents(path);
+            for (offset, _) in (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes) {
+                disk.flip_bit(path, offset, 0);
+                places += 1;
+            }
+        }
+        places
     }
 
     /// Sets a machine's wall clock so many milliseconds ahead of the right time, or behind it if negative.
@@ -241,6 +281,12 @@ impl ScriptedCluster {
         let pairs = all().flat_map(|from| all().map(move |to| (from, to)));
         let cut = pairs.filter(|(from, to)| apart(from, to)).collect();
         self.environment.faulty_network.cut(cut);
+    }
+
+    /// The simulated time.
+    pub fn now(&self) -> Instant {
+        let _entered = self.runtime.enter();
+        Instant::now()
     }
 
     /// Lets time pass.

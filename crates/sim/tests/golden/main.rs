@@ -36,12 +36,22 @@
 //! !clock 2 86400s                its wall clock is set a day ahead; 0s for right, -60s for a minute behind
 //! !fill 1 2 3, !free 1 2 3       no byte is free on their disks; there is space again
 //! !compact 1 2 3                 they compact their stores
+//! !repairs 1s                    nodes that start from now on scrub in this period (0s: never), and replace themselves
+//! !corrupt 2 text                flips a bit wherever its log has this text
+//! !image 2, !rollback 2          takes an image of its disk; puts the image back while it is off
+//! !exists 2 /node/segments       whether its disk has this file, or one below it
+//! !launch 2                      starts a node without waiting for it; a later !start waits
+//! !status                        the state of the cluster, as the node in use shows it
+//! !log text                      the warnings and errors of all nodes that contain this text
+//! !slowest                       the longest wait for a reply since the last !slowest
+//! !repeat 9 > GET k$n ; !table   these lines with $n from 001 to 009; prints each different output once, with $n again
 //! !sleep 5ms
 //! ```
 
 #![allow(clippy::unwrap_used)]
 
 mod lasting_faults;
+mod node_logs;
 mod recovery;
 mod script;
 

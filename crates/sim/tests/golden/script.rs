@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aryavarth::disk::sim::CrashPlan;
+use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth_cluster::AdminRequest;
 use aryavarth_replication::Timing;
-use aryavarth_server::simulation::ClientEnd;
+use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};
 use aryavarth_testkit::golden::{merged, show, steps, words};
 use aryavarth_testkit::{Reply, request, take};
 use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
+
+use super::node_logs;
 
 /// How often what is asked again and again is asked at most, and how long it waits in between.
 const TRIES: u32 = 200;
@@ -25,6 +27,9 @@ pub struct Session {
     current: String,
     /// The code of the last plan of a recovery.
     code: String,
+    images: BTreeMap<MachineId, SimDisk>,
+    /// The longest wait for a reply.
+    slowest: Duration,
 }
 
 struct Connection {
@@ -34,6 +39,7 @@ struct Connection {
 
 /// The script with what its lines get now.
 pub fn run(script: &str) -> String {
+    node_logs::begin();
     let mut session = Session::new();
     steps(script, &['>', '@', '!', '~'], |line, expected| {
         let got = session.follow(line, expected);
@@ -51,7 +57,15 @@ impl Session {
             routing: Routing::Redirect,
         };
         let (current, code) = ("1".to_owned(), String::new());
-        Session { plan, cluster: None, connections: BTreeMap::new(), current, code }
+        Session {
+            plan,
+            cluster: None,
+            connections: BTreeMap::new(),
+            current,
+            code,
+            images: BTreeMap::new(),
+            slowest: Duration::ZERO,
+        }
     }
 
     /// What a line that is no reply gets.
@@ -100,6 +114,19 @@ impl Session {
             "!routing" if rest == "forward" => self.plan.routing = Routing::Forward,
             "!replicated" => self.cluster().configure(Mode::Replicated, Timing::default()),
             "!start" => return self.start(machines(rest)),
+            "!launch" => self.cluster().launch(MachineId(number(rest))).unwrap(),
+            "!repairs" => self.cluster().enable_repairs(number(rest.trim_end_matches('s'))),
+            "!corrupt" | "!image" | "!rollback" | "!exists" => {
+                return self.use_disk(directive, rest);
+            }
+            "!repeat" => return self.repeat(rest),
+            "!log" => return node_logs::lines_with(rest),
+            "!slowest" => return format!("{} ms\n", std::mem::take(&mut self.slowest).as_millis()),
+            "!status" => {
+                let machine = self.machine();
+                let summary = self.cluster().inspect(machine, SimServer::summary).flatten();
+                return format!("{}\n", summary.expect("the node runs"));
+            }
             "!admin" => return self.request(rest),
             "!recover" => return self.recover(None),
             "!confirm" => return self.recover(Some(self.code.clone())),
@@ -135,6 +162,43 @@ impl Session {
             _ => panic!("not a line of a script: {line:?}"),
         }
         String::new()
+    }
+
+    fn use_disk(&mut self, directive: &str, rest: &str) -> String {
+        let (machine, text) = rest.split_once(' ').unwrap_or((rest, ""));
+        let machine = MachineId(number(machine));
+        let disk = self.cluster().disk(machine).expect("the machine was started").clone();
+        match directive {
+            "!corrupt" => {
+                let places = self.cluster().corrupt(machine, text.as_bytes());
+                assert!(places > 0, "machine {machine} has no {text:?}");
+            }
+            "!image" => _ = self.images.insert(machine, disk.crashed_image(CrashPlan::KillProcess)),
+            "!rollback" => {
+                let image = self.images.remove(&machine).expect("an image was taken");
+                self.cluster().roll_back(machine, image);
+            }
+            _ => {
+                let exists = disk.files().iter().any(|(path, _)| path.starts_with(text));
+                return if exists { "yes\n" } else { "no\n" }.to_owned();
+            }
+        }
+        String::new()
+    }
+
+    fn repeat(&mut self, rest: &str) -> String {
+        let (times, lines) = rest.split_once(' ').expect("a count, and lines");
+        let mut outputs = Vec::new();
+        for round in 1..=number::<u32>(times) {
+            let round = format!("{round:03}");
+            for line in lines.split(" ; ") {
+                let output = self.perform(&line.replace("$n", &round)).replace(&round, "$n");
+                if !outputs.contains(&output) {
+                    outputs.push(output);
+                }
+            }
+        }
+        outputs.concat()
     }
 
     pub fn cluster(&mut self) -> &mut ScriptedCluster {
@@ -179,7 +243,11 @@ impl Session {
 
     /// Sends a request on the connection in use, and waits for the reply.
     fn call(&mut self, words: &[Vec<u8>]) -> Reply {
-        if self.send(words) { self.reply() } else { Reply::Closed }
+        let sent = self.cluster().now();
+        let reply = if self.send(words) { self.reply() } else { Reply::Closed };
+        let waited = self.cluster().now() - sent;
+        self.slowest = self.slowest.max(waited);
+        reply
     }
 
     /// Sends a request on the connection in use, which is opened if there is none. Returns whether
