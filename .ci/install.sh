@@ -16,7 +16,7 @@ try_install() {
 
 apt_install() {
     # One unreachable source fails the update, although the others are usable.
-    [[ -e $SCRATCH/apt-updated ]] || ! apt-get update || touch "$SCRATCH/apt-updated"
+    [[ -e $SHARED/apt-updated ]] || ! apt-get update || touch "$SHARED/apt-updated"
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=120 "$@"
 }
 
@@ -27,7 +27,7 @@ need_debian() {
         [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] || missing+=("$package")
     done
     [[ ${#missing[@]} -gt 0 ]] || return 0
-    [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null && try_install apt_install "${missing[@]}" ||
+    [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null && exclusively apt try_install apt_install "${missing[@]}" ||
         cannot_run "the Debian packages ${missing[*]} are missing"
 }
 
@@ -42,6 +42,10 @@ need_programs() {
 
 # install_once FOLDER COMMAND…: fills $TOOLS/FOLDER, unless the same command has done so before.
 install_once() {
+    exclusively tools install_unless_done "$@"
+}
+
+install_unless_done() {
     local folder=$TOOLS/$1
     shift
     [[ $(cat "$folder/installed-by" 2>/dev/null) != "$*" ]] || return 0

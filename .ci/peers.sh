@@ -66,7 +66,7 @@ lifecycle_with_modules() {
 
 # Optimised servers run several times as many seeds.
 lifecycle_with_fresh_seeds() {
-    cargo build --release --workspace --bins
+    build_optimised
     run_lifecycle --programs "$TARGET/release" --minutes 60 --all-pairs --jobs 2
 }
 
@@ -79,8 +79,8 @@ need_languages() {
 
 # Installs the packages of the applications that the arguments select, and runs them.
 run_applications() {
-    build_programs
     try_install applications/run --install "$@" || cannot_run "the packages of the applications cannot be installed"
+    build_programs
     applications/run --program "$PROGRAMS/aryavarth-server" "$@"
 }
 

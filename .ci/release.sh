@@ -24,6 +24,10 @@ oldest_rust() {
     local version
     version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
     grep -qF "rust:$version-" deploy/Containerfile || fail "deploy/Containerfile does not build with Rust $version"
+    if [[ $(rustc --version) == "rustc $version."* ]]; then
+        cargo test --locked --workspace --no-run
+        return
+    fi
     need_conda oldest-rust "rust=$version"
     RUSTC=$TOOLS/oldest-rust/bin/rustc "$TOOLS/oldest-rust/bin/cargo" check --locked --workspace --all-targets \
         --target-dir "$TARGET/oldest-rust"

@@ -2,6 +2,11 @@
 
 GENERATE=crates/replication/proto/generate/Cargo.toml
 
+runner() {
+    need_programs git
+    .ci/test-runner
+}
+
 formatting() {
     need_component fmt rustfmt
     cargo fmt --all --check
@@ -27,7 +32,7 @@ lints() {
 }
 
 library_documentation() {
-    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --target-dir "$TARGET/lints"
 }
 
 # The documentation builds as a book, and each link in it has its page and its heading.
@@ -39,19 +44,19 @@ book() {
 
 # The rules of these four steps are in crates/xtask/src/rules.rs.
 layout() {
-    cargo xtask layout
+    xtask layout
 }
 
 plain_words() {
-    cargo xtask words
+    xtask words
 }
 
 pages() {
-    cargo xtask pages
+    xtask pages
     need_programs python3
     crates/bench/run --check
 }
 
 ignored_tests() {
-    cargo xtask ignored
+    xtask ignored
 }

@@ -2,7 +2,9 @@
 
 tests() {
     grep -qE '^cargo test --workspace( +#|$)' README.md || fail "README.md does not test with: cargo test --workspace"
-    cargo test --workspace
+    # The programs come first, so that applications run while the tests are compiled.
+    build_programs
+    cargo test --workspace --no-fail-fast
 }
 
 # The commands of the README and of the first guide, with the programs that the tests have built.
@@ -49,7 +51,7 @@ run_built() {
 # Runs all tests that are ignored for a reason that begins with $1.
 marked_tests() {
     local names passed
-    mapfile -t names < <(cargo xtask list-ignored "$1")
+    mapfile -t names < <(xtask list-ignored "$1")
     [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$1\""
     cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
     passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")
@@ -70,12 +72,12 @@ root_tests() {
 thirty_nodes() {
     need_namespaces
     need_programs ip:iproute2
-    cargo build --release --workspace --bins --examples
+    build_optimised
     must_test env PROGRAMS="$TARGET/release" cargo test --workspace --test cluster -- --ignored thirty_nodes
 }
 
 hundred_nodes() {
-    cargo build --release --workspace --bins --examples
+    build_optimised
     "$TARGET/release/aryavarth-sim" --seed 1 --nodes 100
 }
 
