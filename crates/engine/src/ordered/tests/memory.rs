@@ -42,6 +42,7 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
         batch.commit();
         // The threads of other tests may keep old nodes for a while.
         aryavarth_testkit::eventually("the tree has room", || {
+            crate::reclaim::collect();
             tree.collect(100_000);
             tree.room() > 0
         });
