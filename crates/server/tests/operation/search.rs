@@ -1,6 +1,6 @@
 //! One client's indexes and searches cannot take the memory, the cursors or the time of others.
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestServer, eventually};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 /// Sends a command whose words are separated by spaces.
 fn ask(client: &mut Connection, line: &str) -> Reply {
