@@ -12,6 +12,7 @@ mod crates;
 mod cycles;
 mod files;
 mod ignored;
+mod needles;
 mod pages;
 mod rules;
 mod rust;

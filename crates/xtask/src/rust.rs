@@ -41,7 +41,7 @@ fn split(mut rest: &str, number: usize, open: &mut Option<Open>) -> Line {
             continue;
         }
         let code;
-        (code, rest) = rest.split_at(rest.find(['"', '\'', '/']).unwrap_or(rest.len()));
+        (code, rest) = rest.split_at(plain_length(rest.as_bytes()));
         line.code.push_str(code);
         if rest.is_empty() || rest.starts_with("//") {
             line.comment = rest.to_owned();
@@ -56,6 +56,15 @@ fn split(mut rest: &str, number: usize, open: &mut Option<Open>) -> Line {
         rest = after_character(rest).unwrap_or(&rest[1..]);
     }
     line
+}
+
+/// Number of bytes before the first quote or slash. `str::find` is slow without optimisation.
+fn plain_length(text: &[u8]) -> usize {
+    let mut length = 0;
+    while length < text.len() && !matches!(text[length], b'"' | b'\'' | b'/') {
+        length += 1;
+    }
+    length
 }
 
 /// The rest of a string and the text after it, if the string ends in `text`.

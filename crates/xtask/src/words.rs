@@ -1,5 +1,6 @@
 //! Finds words and identifiers for which the field has a better term.
 
+use crate::needles::Needles;
 use crate::rules;
 use crate::rust::{Line, identifiers, is_of_identifier};
 use crate::tree::{File, Tree};
@@ -7,9 +8,11 @@ use crate::tree::{File, Tree};
 /// `rules` has words, separated by `|`, and what to write instead.
 pub fn in_prose(tree: &Tree, rules: &[(&str, &str)]) -> Vec<String> {
     let mut findings = Vec::new();
+    let words = Needles::new(each(rules).map(|(word, _)| word));
     for file in tree.files.iter().filter(|file| has_prose(file)) {
         let prose = prose(file).join("\n").to_ascii_lowercase();
-        for (word, better) in each(rules).filter(|(word, _)| prose.contains(word)) {
+        let found = words.found_in(&prose);
+        for (word, better) in each(rules).filter(|(word, _)| found.contains(word)) {
             for (at, _) in prose.match_indices(word) {
                 // After a dash, it is a part of a name such as that of an option.
                 if !prose[..at].ends_with(|it| is_of_identifier(it) || it == '-')
@@ -27,10 +30,12 @@ pub fn in_prose(tree: &Tree, rules: &[(&str, &str)]) -> Vec<String> {
 /// A name of `rules` stands for that identifier; with a leading `*`, for all that contain it in any case.
 pub fn in_identifiers(tree: &Tree, rules: &[(&str, &str)]) -> Vec<String> {
     let mut findings = Vec::new();
+    let plain = |name: &str| name.trim_start_matches('*').to_ascii_lowercase();
+    let names: Vec<String> = each(rules).map(|(name, _)| plain(name)).collect();
+    let names = Needles::new(names.iter().map(String::as_str));
     for file in tree.rust() {
-        let lower = file.text.to_ascii_lowercase();
-        let occurs = |name: &str| lower.contains(&name.replace('*', "").to_ascii_lowercase());
-        for (name, better) in each(rules).filter(|(name, _)| occurs(name)) {
+        let found = names.found_in(&file.text.to_ascii_lowercase());
+        for (name, better) in each(rules).filter(|(name, _)| found.contains(plain(name).as_str())) {
             let has_name = |line: &&Line| match name.strip_prefix('*') {
                 Some(part) => identifiers(&line.code).any(|it| {
                     it.to_ascii_lowercase().contains(&part.to_ascii_lowercase())
@@ -77,6 +82,9 @@ fn prose(file: &File) -> Vec<String> {
 
 /// The comment, the messages, and a name that is a sentence.
 fn prose_of_rust(line: &Line) -> String {
+    if line.comment.is_empty() && line.strings.is_empty() && !line.code.contains('_') {
+        return String::new();
+    }
     let sentence = line.declared("fn").filter(|name| name.matches('_').count() > 2);
     let mut text = sentence.unwrap_or_default().replace('_', " ");
     for part in line.strings.iter().chain([&line.comment]).filter(|part| part.contains(' ')) {
