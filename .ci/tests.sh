@@ -84,12 +84,11 @@ hundred_nodes() {
 # Goals for time and memory. The machine can only add to a delay, so the best of three runs counts.
 goals() {
     must_test run_built engine aryavarth --ignored bytes_of_resident_memory
-    local optimised=(cargo test --release --workspace) alone=(--include-ignored --test-threads 1)
-    "${optimised[@]}" --test attacks --test hostile --test operation --no-run
-    best_of_three "${optimised[@]}" --test hostile -- "${alone[@]}"
-    best_of_three "${optimised[@]}" --test operation -- "${alone[@]}" delay_no_client
-    best_of_three "${optimised[@]}" --test attacks -- "${alone[@]}" unread_messages
-    best_of_three "${optimised[@]}" --test attacks -- "${alone[@]}" largest_arguments
+    build_optimised
+    local filter
+    for filter in hostile:: delay_no_client unread_messages largest_arguments; do
+        best_of_three cargo test --release --workspace --test standalone -- --include-ignored --test-threads 1 "$filter"
+    done
 }
 
 # Repeats tests only if each failure is a missed goal: see crates/testkit/src/delay.rs.
@@ -139,7 +138,7 @@ exhaustive_compressed() {
 
 exhaustive_faults() {
     # Crashes of the server at every call; the step "tests" has tried only some of the calls.
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: scripts::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server standalone faults::crash:: faults::scripts::
 }
 
 # Whole nodes under seeds. A failing one prints the command that replays it.

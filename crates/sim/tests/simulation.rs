@@ -1,6 +1,8 @@
 //! The simulation is deterministic, finds nothing where there is nothing, and finds each bug that is
 //! planted.
 
+mod golden;
+
 use std::io::Write;
 use std::process::Command;
 

@@ -10,4 +10,5 @@ mod membership;
 mod network;
 mod partitions;
 mod peers;
+mod replicas;
 mod snapshots;

@@ -9,8 +9,8 @@ use aryavarth_testkit::{Reply, TestServer, request};
 use fastrand::Rng;
 
 use crate::embedded::Embedded;
-use crate::step::Step;
-use crate::{Test, check};
+use crate::large_collections::step::Step;
+use crate::large_collections::{Test, check};
 
 /// Runs the commands in its arguments. Each begins with the number of its words.
 const SCRIPT: &str = "local replies, at = {}, 1

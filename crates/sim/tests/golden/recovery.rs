@@ -4,7 +4,7 @@ use aryavarth::disk::sim::Random;
 use aryavarth_sim::simulation::MachineId;
 use aryavarth_topology::Slot;
 
-use crate::script::Session;
+use super::script::Session;
 
 const KEYS: std::ops::Range<u32> = 0..24;
 const NOTHING: &str = "nothing to recover";

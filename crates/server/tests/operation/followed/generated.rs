@@ -6,7 +6,7 @@ use aryavarth_testkit::eventually;
 use redis::{Connection, Value};
 
 use super::{client, info, run};
-use crate::service::Service;
+use crate::operation::service::Service;
 
 const WRITES: &str = include_str!("writes.txt");
 /// Commands that write and are not in [`WRITES`], as they would leave little to compare.

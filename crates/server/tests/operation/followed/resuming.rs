@@ -6,7 +6,7 @@ use std::path::Path;
 use aryavarth_settings::Sources;
 
 use super::{Replica, client, eventually, info, run};
-use crate::service::Service;
+use crate::operation::service::Service;
 
 fn start(directory: &Path, keep: &str) -> Service {
     Service::open_in(directory, Sources::default(), &[("changes-keep", keep)]).unwrap()

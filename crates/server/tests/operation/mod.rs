@@ -1,13 +1,9 @@
 //! The server as its operator sees it: TLS, admin endpoint, many clients.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests look from outside")]
-
 mod admin;
 mod certificates;
 mod clients;
 mod console;
-#[path = "../support/embedded.rs"]
-mod embedded;
 mod endless_scripts;
 mod eviction;
 mod file_names;

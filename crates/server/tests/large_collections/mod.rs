@@ -9,12 +9,8 @@
 //!                                              now and then: a restart, then read everything
 //! ```
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
 mod bloom;
 mod cold;
-#[path = "../support/embedded.rs"]
-mod embedded;
 mod field_expiry;
 mod import;
 mod keys;
@@ -25,8 +21,6 @@ mod sorted_sets;
 mod step;
 mod streams;
 mod strings;
-#[path = "../support/test_disk.rs"]
-mod test_disk;
 
 use std::time::Duration;
 
@@ -35,8 +29,8 @@ use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
 
-use self::embedded::Embedded;
 use self::step::{Model, Step};
+use crate::embedded::Embedded;
 
 /// Longer than the time between two sweeps for elements of deleted collections.
 const SWEPT: Duration = Duration::from_millis(1500);

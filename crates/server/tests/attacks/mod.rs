@@ -4,8 +4,6 @@
 //! Most of these servers have 2 GB of address space (`ulimit -v`). To be quick, the tests set 32 MB for
 //! the longest argument, unless they are about longer ones. All other limits are the defaults.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests look from outside")]
-
 mod largest;
 mod process;
 mod secrets;

@@ -7,8 +7,6 @@
 //!     shard 1 is split into 2, 3, 4               └── compaction, kills ──┘
 //! ```
 
-#![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::ManuallyDrop;
 use std::ops::Range;

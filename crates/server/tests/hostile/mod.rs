@@ -1,10 +1,6 @@
 //! Clients that mean no good, or know no better: what they can make the server keep is bounded, what
 //! they cannot have is refused in words, and others do not notice.
 
-#![allow(missing_docs, clippy::unwrap_used)]
-// The clients are impatient by the real clock.
-#![allow(clippy::disallowed_methods)]
-
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -18,10 +14,7 @@ use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
 use aryavarth_topology::sealed;
 use aryavarth_values::types::ValueType;
 
-#[path = "support/embedded.rs"]
-mod embedded;
-
-use self::embedded::Embedded;
+use crate::embedded::Embedded;
 
 // --- a server and its clients ---
 

@@ -1,0 +1,15 @@
+//! Tests of a single server. They are one program, so it is linked once, and their waits overlap.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
+#![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
+
+mod attacks;
+#[path = "support/embedded.rs"]
+mod embedded;
+mod faults;
+mod hostile;
+mod large_collections;
+mod operation;
+mod protocol;
+#[path = "support/test_disk.rs"]
+mod test_disk;
