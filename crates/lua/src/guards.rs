@@ -95,6 +95,9 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
         if shared.executes(ffi::lua_gethookcount(state) as usize) {
             raise(state, STOPPED);
         }
+        if shared.memory.is_collection_due() {
+            shared.memory.collecting(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+        }
         if shared.memory.is_exceeded() {
             raise(state, NO_MEMORY);
         }
@@ -160,7 +163,27 @@ pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c
         if has_failed && shared(state, SHARED).is_stopped() {
             ffi::lua_error(state);
         }
+        // What the failed call has left must not end the script that has caught the error.
+        let memory = &shared(state, SHARED).memory;
+        if has_failed && memory.is_nearly_full() && is_lack_of_memory(state) {
+            memory.collecting(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+            count(state, SHARED, WORK_INTERVAL);
+        }
         results
+    }
+}
+
+/// Whether the error on top of the stack reports a lack of memory.
+///
+/// # Safety
+/// The stack of `state` is not empty.
+unsafe fn is_lack_of_memory(state: *mut lua_State) -> bool {
+    // SAFETY: as above. A string is not converted, and ends with a zero.
+    unsafe {
+        ffi::lua_type(state, -1) == ffi::LUA_TSTRING
+            && CStr::from_ptr(ffi::lua_tostring(state, -1))
+                .to_bytes()
+                .ends_with(NO_MEMORY.to_bytes())
     }
 }
 

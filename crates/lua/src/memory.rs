@@ -6,6 +6,9 @@
 //!  Rust: reply, JSON, struct … ──▶ room ─────┘
 //! ```
 //!
+//! Garbage counts, too. Lua 5.1 does not know the limit, and cannot collect within an allocation.
+//! So the regular checks of a script collect when half of the remaining memory was taken.
+//!
 //! The longest block also bounds the time of an instruction: `a < b`, `a + 1` and `tonumber(a)` read
 //! whole strings. So scripts are checked after fewer instructions while there are long blocks, and
 //! the host can forbid very long ones.
@@ -31,6 +34,8 @@ const LONG: usize = 4 << 10;
 /// Blocks up to this size are allocated beyond the limit: `mlua` needs some where an error of Lua
 /// would end the process. The next check ends the script.
 const ALWAYS_ALLOCATED: usize = 64;
+/// At least this part of the limit is allocated between two collections, which bounds their cost.
+const SMALLEST_PART: usize = 64;
 
 pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 
@@ -50,6 +55,8 @@ pub(crate) enum Refusable {
 pub(crate) struct Memory {
     used: Cell<usize>,
     limit: usize,
+    /// Bytes in use above which the next check collects garbage.
+    collect_above: Cell<usize>,
     /// Bytes in long blocks.
     long: Cell<usize>,
     /// At least the size of the longest block.
@@ -70,6 +77,7 @@ impl Memory {
         Memory {
             used: Cell::new(0),
             limit,
+            collect_above: Cell::new(limit / 2),
             long: Cell::new(0),
             longest: Cell::new(0),
             allowed: Cell::new(usize::MAX),
@@ -103,6 +111,24 @@ impl Memory {
         self.used.get() > self.limit
     }
 
+    /// Whether garbage may exceed the limit before a collection is due.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.used.get() > self.limit - self.limit / SMALLEST_PART
+    }
+
+    pub(crate) fn is_collection_due(&self) -> bool {
+        self.used.get() > self.collect_above.get()
+    }
+
+    /// Runs `collect`, which frees all garbage, and plans the next collection.
+    pub(crate) fn collecting<R>(&self, collect: impl FnOnce() -> R) -> R {
+        let result = self.refusing(Refusable::Nothing, collect);
+        let live = self.used.get();
+        let half_of_rest = self.limit.saturating_sub(live) / 2;
+        self.collect_above.set(live + half_of_rest.max(self.limit / SMALLEST_PART));
+        result
+    }
+
     /// Maximum size of a buffer outside of Lua whose content becomes a value of Lua.
     pub(crate) fn room(&self) -> usize {
         (self.limit.saturating_sub(self.used.get()) / 2).min(self.allowed.get())
@@ -121,6 +147,7 @@ impl Memory {
     /// Begins a script whose blocks have up to `allowed` bytes.
     pub(crate) fn begin(&self, allowed: usize) {
         self.allowed.set(allowed);
+        self.collect_above.set(self.limit / 2);
         self.stack_start.set(stack_address());
     }
 

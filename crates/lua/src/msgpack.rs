@@ -160,6 +160,7 @@ impl<'d> Reader<'d> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
+        self.limits.collect_if_due(self.lua)?;
         self.limits.visit(0)?;
         Ok(match Marker::from_u8(*self.rest.first().ok_or_else(truncated)?) {
             Marker::Null => self.read(decode::read_nil).map(|()| Value::Nil)?,

@@ -184,6 +184,15 @@ impl Shared {
         self.extend(written, 0)
     }
 
+    /// Called for each element that a decoder creates. No instruction runs meanwhile, and `mlua`
+    /// leaves several times its size as garbage.
+    pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
+        match self.memory.is_collection_due() {
+            true => self.memory.collecting(|| lua.gc_collect()),
+            false => Ok(()),
+        }
+    }
+
     /// As [`visit`](Shared::visit), for an element that adds `more` bytes.
     pub(crate) fn extend(&self, written: usize, more: usize) -> Result<(), Exceeded> {
         let length = written.saturating_add(more);

@@ -190,6 +190,7 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeRe
     let (values, mut count) = (lua.create_table()?, 0);
     while let Some(Item { kind, mut size, padding }) = format.next(position)? {
         position = position.saturating_add(padding);
+        limits.collect_if_due(lua)?;
         limits.visit(0)?;
         let rest = data.get(position..).ok_or_else(short)?;
         let bytes = rest.get(..size).ok_or_else(short)?;

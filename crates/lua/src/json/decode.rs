@@ -177,6 +177,7 @@ impl Parser<'_> {
     }
 
     fn value(&mut self, (token, place): Placed) -> Result<Value, Failure> {
+        self.limits.collect_if_due(self.lua)?;
         self.limits.visit(0)?;
         match token {
             Token::String(text) => Ok(Value::String(self.lua.create_string(&text)?)),

@@ -39,12 +39,33 @@ fn the_old_name_of_gmatch_has_its_limits() {
 
 #[test]
 fn a_caught_lack_of_memory_is_a_string() {
-    // While the collector runs, a second lack of memory sometimes ends the script.
-    let body = "local text = '[' .. ('1,'):rep(7e4) .. '1]' collectgarbage() collectgarbage('stop')
+    let body = "local text = '[' .. ('1,'):rep(7e4) .. '1]' collectgarbage()
         local _, problem = coroutine.resume(coroutine.create(function() cjson.decode(text) end))
         rawset(_G, problem, 1) collectgarbage() cmsgpack.pack({[problem] = 1})
         return {type(problem), problem:match('not enough memory')}";
     assert_eq!(with_little_memory(body), "*2 $6 string $17 not enough memory");
+}
+
+#[test]
+fn garbage_does_not_end_a_script_whose_data_fits() {
+    let five_mebibytes = "local kept, block = {}, ('x'):rep(2^16)
+        for i = 1, 80 do kept[i] = block .. i end";
+    for work in [
+        "return #cjson.decode('[' .. ('1,'):rep(59999) .. '1]')",
+        r"return #cmsgpack.unpack('\220\234\96' .. ('\1'):rep(60000))",
+    ] {
+        let mut interpreter = Interpreter::new(8 << 20).unwrap();
+        let body = format!("{five_mebibytes} collectgarbage() {work}");
+        assert_eq!(run(&mut interpreter, &body, Protocol::Two), ":60000", "{work}");
+    }
+}
+
+#[test]
+fn a_script_continues_after_a_call_has_taken_all_memory() {
+    let body = r"local tree = '\144' for i = 1, 8 do tree = '\148' .. tree:rep(4) end
+        local _, problem = pcall(cmsgpack.unpack, tree)
+        return {problem:match('not enough memory'), #('x'):rep(1e5)}";
+    assert_eq!(with_little_memory(body), "*2 $17 not enough memory :100000");
 }
 
 #[test]
