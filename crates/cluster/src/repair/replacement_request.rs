@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! - A node that is allowed to leave counts as offline from then on, so two nodes never leave if a
-//!   shard needs one of them. It may revoke that.
+//!   shard needs one of them. It may revoke that, unless its identity file says *replacing*.
 //! - A node asks to be removed only after its identity file says *replacing*, and only an operator
 //!   can revert that. So a removed node never votes again.
 //! - Only a store with replicas can be marked as corrupt, and the mark implies that it has them.
@@ -72,6 +72,10 @@ impl ReplacementSeeker {
 
     async fn request_replacement(&self) -> Result<(), NodeError> {
         let Some(topology) = self.member.topology() else { return Ok(()) };
+        // Its shutdown may take a while. To say now that it stays would let a second node leave.
+        if matches!(self.member.identity_file.lock().phase, Phase::Replacing { .. }) {
+            return Ok(());
+        }
         let goes = self.member.corruption.waits_to_be_replaced()
             && self.member.context.host.policy().on_damage == OnCorruption::Replace;
         let question = match (goes, topology.corruption(self.member.id())) {
