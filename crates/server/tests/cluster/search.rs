@@ -14,6 +14,8 @@ const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA shelf TAG page NUMER
                       place VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH books * LIMIT 0 0";
 const BOOKS: u8 = 90;
+/// More than twice the entries that a log keeps because a purge is not worthwhile.
+const FILLERS: u64 = 150;
 
 fn book(number: u8) -> String {
     let (title, place) = (["red,fox", "dog"][usize::from(number % 2)], char::from(b'!' + number));
@@ -55,14 +57,16 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     // It keeps running, so its index has the old keys when the snapshot arrives.
     cluster.signal(behind, "-STOP");
     let mut client = Client::new(vec![cluster.address(leader).to_owned()]);
-    for line in ["DEL book:1 book:2 book:3", "HSET book:4 page 400"] {
+    // The leader sends a silent follower only a few entries, so it gets none of the changes.
+    (0..FILLERS).for_each(|_| write(&mut client, "INCR filler"));
+    for line in ["DEL book:1 book:2 book:3", "HSET book:4 page 400", "DEL book:5"] {
         write(&mut client, line);
     }
-    let mut link = connect(&cluster, leader);
-    // Its socket takes only a part of these.
-    let filler = format!("SET filler {}", "x".repeat(100_000));
-    (0..300).for_each(|_| _ = ask(&mut link, &filler));
-    write(&mut client, "DEL book:5");
+    // Until the follower has been silent for some seconds, the leader keeps the entries for it.
+    cluster.await_status(leader, "the log is not purged", |status| {
+        let number = |field: &str| status["shards"][1][field].as_u64().unwrap_or(0);
+        number("last") > number("log_held") + u64::from(BOOKS) + FILLERS / 2
+    });
     cluster.signal(behind, "-CONT");
     eventually("no snapshot arrives", || cluster.has_said(behind, "snapshot installed") > 0);
     cluster.await_whole();
