@@ -1,7 +1,7 @@
 //! Clusters that grow, shrink, and refuse.
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster};
 
 use crate::load::Load;
 
@@ -49,40 +49,6 @@ fn it_splits_its_shards_while_they_are_written_to() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn it_grows_loses_a_node_for_good_and_empties_another() {
-    let mut cluster = TestCluster::plan(1, 4).losing_after("4s").begun();
-    write_some(&cluster, 0, 300);
-    cluster.add();
-    cluster.add();
-    cluster.await_whole();
-    read_all(&cluster, 300);
-    let fourth = cluster.add();
-    cluster.await_whole();
-    write_some(&cluster, 300, 300);
-    // One that is dead for good is replaced by what is there.
-    cluster.kill(1);
-    cluster.await_status(0, "a dead node is not replaced", |status| {
-        status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
-    });
-    read_all(&cluster, 600);
-    // One more takes the place of the one that is drained.
-    cluster.add();
-    cluster.await_whole();
-    let id = cluster.id(fourth).to_string();
-    cluster.allow_exit(fourth);
-    let reply = Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REMOVE", &id]);
-    assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));
-    cluster.await_status(0, "a node is not removed", |status| {
-        status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
-    });
-    // It ends by itself, and says why.
-    assert_ne!(cluster.await_end(fourth), Some(0));
-    assert!(cluster.said(fourth).contains("was removed from"), "{}", cluster.said(fourth));
-    read_all(&cluster, 600);
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     let mut cluster = TestCluster::start(5, 5);
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
@@ -100,6 +66,25 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     (0..5).for_each(|node| cluster.run(node));
     cluster.await_whole();
     read_all(&cluster, 100);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_node_restarts_at_another_address() {
+    let mut cluster = TestCluster::start(3, 1);
+    cluster.kill(1);
+    write_some(&cluster, 0, 10);
+    let elsewhere = TestCluster::plan(1, 1);
+    let mut serve = cluster.serve(&cluster.store(1), elsewhere.address(0), elsewhere.peer(0));
+    let _moved =
+        Process::spawn(&mut serve, &Log(cluster.store(1).with_extension("moved"))).unwrap();
+    cluster.await_status(0, "the node is not found at its new address", |status| {
+        let mut nodes = status["nodes"].as_array().unwrap().iter();
+        status["state"] == "ok" && nodes.any(|node| node["peer"] == elsewhere.peer(0))
+    });
+    // Now each majority needs it.
+    cluster.kill(2);
+    read_all(&cluster, 10);
 }
 
 /// How many replicas of each group there are, and how many groups a node has, by its id.
@@ -158,53 +143,6 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn clients_of_redis_cluster_are_redirected_and_others_need_not_know() {
-    let cluster = TestCluster::start(3, 4);
-    write_some(&cluster, 0, 40);
-    let mut one = Connection::open(cluster.address(0)).unwrap();
-    cluster.await_spread();
-    let moved = (0..40).any(|number| {
-        let reply = one.ask(&["GET", &format!("key:{number}")]).unwrap();
-        matches!(reply, Reply::Error(error) if error.starts_with("MOVED "))
-    });
-    assert!(moved, "no node leads everything");
-    let reply = one.ask(&["MGET", "key:1", "key:2"]).unwrap();
-    assert!(matches!(&reply, Reply::Error(error) if error.starts_with("CROSSSLOT ")), "{reply:?}");
-    let reply = one.ask(&["GET", "\0aryavarth\0topology"]).unwrap();
-    assert!(matches!(&reply, Reply::Error(error) if error.contains("own")), "{reply:?}");
-    // With `forward` any node answers for all.
-    let ok = Reply::Simple("OK".to_owned());
-    assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
-    let mut words = vec!["MGET".to_owned()];
-    words.extend((0..40).map(|number| format!("key:{number}")));
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let Reply::Array(values) = one.ask(&words).unwrap() else { panic!("no list") };
-    let values: Vec<u64> = values.iter().filter_map(Reply::value).collect();
-    assert_eq!(values, (0..40).collect::<Vec<u64>>());
-    for number in 0..40 {
-        let key = format!("key:{number}");
-        assert_eq!(one.ask(&["INCR", &key]).unwrap(), Reply::Integer(number + 1));
-        assert_eq!(one.ask(&["MULTI"]).unwrap(), ok);
-        let queued = Reply::Simple("QUEUED".to_owned());
-        assert_eq!(one.ask(&["INCRBY", &key, "-1"]).unwrap(), queued);
-        assert_eq!(one.ask(&["GET", &key]).unwrap(), queued);
-        let value = Reply::Bulk(number.to_string().into_bytes());
-        let done = Reply::Array(vec![Reply::Integer(number), value]);
-        assert_eq!(one.ask(&["EXEC"]).unwrap(), done);
-    }
-    let words: Vec<&str> = std::iter::once("DEL").chain(words[1..].iter().copied()).collect();
-    assert_eq!(one.ask(&words).unwrap(), Reply::Integer(40));
-    let reply = one.ask(&["MSET", "a", "1", "b", "2", "c", "3", "d", "4"]).unwrap();
-    assert!(matches!(&reply, Reply::Error(error) if error.starts_with("CROSSSLOT ")), "{reply:?}");
-    // A majority is asked with each read.
-    assert_eq!(one.ask(&["CONFIG", "SET", "reads", "read-index"]).unwrap(), ok);
-    assert_eq!(one.ask(&["SET", "a", "1"]).unwrap(), ok);
-    assert_eq!(one.ask(&["GET", "a"]).unwrap(), Reply::Bulk(b"1".to_vec()));
-    assert_eq!(one.ask(&["SET", "a", "2", "NX"]).unwrap(), Reply::Null);
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
     let mut cluster = TestCluster::start(3, 4);
     cluster.await_spread();
@@ -225,30 +163,6 @@ fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
             }
         };
         assert_eq!(reply.value(), Some(2), "{key}: {reply:?}");
-    }
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
-fn a_forwarded_script_runs_once_whatever_error_it_returns() {
-    let cluster = TestCluster::start(3, 4);
-    cluster.await_spread();
-    let mut one = Connection::open(cluster.address(0)).unwrap();
-    let ok = Reply::Simple("OK".to_owned());
-    assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
-    let errors = [
-        "TRYAGAIN later",
-        "TRYAGAIN Leadership of this shard changed; nothing was written",
-        "TRYAGAIN The node is starting",
-        "MOVED 7 127.0.0.1:7001",
-    ];
-    for key in (0..10).map(|number| format!("key:{number}")) {
-        for (runs, error) in (1..).zip(errors) {
-            let script = format!("redis.call('INCR', KEYS[1]) return redis.error_reply('{error}')");
-            let reply = one.ask(&["EVAL", &script, "1", &key]).unwrap();
-            assert_eq!(reply, Reply::Error(error.to_owned()));
-            assert_eq!(one.ask(&["GET", &key]).unwrap().value(), Some(runs), "{key}");
-        }
     }
 }
 

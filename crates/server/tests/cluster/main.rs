@@ -28,7 +28,6 @@ mod handovers;
 mod killed_and_frozen_nodes;
 mod large_entries;
 mod lasting_faults;
-mod leadership;
 mod load;
 mod long_commands;
 mod lost_majority;

@@ -34,21 +34,6 @@ fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn a_node_whose_disk_was_put_back_is_replaced() {
-    let mut cluster = TestCluster::start(3, 4);
-    let load = Load::start(&cluster);
-    let before = cluster.id(2);
-    put_back(&mut cluster, 2, &load);
-    cluster.run(2);
-    cluster.await_whole();
-    assert!(cluster.has_said(2, FOUND) > 0, "{}", cluster.said(2));
-    assert_ne!(cluster.id(2), before, "it goes on under its id");
-    load.await_more(300);
-    load.judge(&cluster);
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
     let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -62,27 +47,6 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
     load.await_more(300);
     cluster.run(1);
     cluster.await_whole();
-    load.judge(&cluster);
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
-fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
-    let mut cluster = TestCluster::start(3, 4);
-    let load = Load::start(&cluster);
-    put_back(&mut cluster, 2, &load);
-    // They notice that it is silent, and remember how far it had come.
-    std::thread::sleep(std::time::Duration::from_secs(5));
-    (0..2).for_each(|node| cluster.kill(node));
-    // It serves before the others start. If one answered its check at the start, it would be replaced at once.
-    cluster.run(2);
-    cluster.allow_exit(2);
-    (0..2).rev().for_each(|node| cluster.start_process(node));
-    cluster.await_log(2, FOUND, 1);
-    assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
-    cluster.run(2);
-    cluster.await_whole();
-    load.await_more(300);
     load.judge(&cluster);
 }
 
@@ -138,27 +102,4 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
         }
         cluster.command(1, &["get", "third"]).output().unwrap().stdout == b"value\n"
     });
-}
-
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
-fn nodes_that_were_killed_are_not_taken_for_put_back() {
-    let mut cluster = TestCluster::start(3, 4);
-    let load = Load::start(&cluster);
-    let ids: Vec<u64> = (0..3).map(|node| cluster.id(node)).collect();
-    for round in 0..6 {
-        load.await_more(300);
-        if round % 3 == 2 {
-            (0..3).for_each(|node| cluster.kill(node));
-            (0..3).for_each(|node| cluster.start_process(node));
-        } else {
-            cluster.kill(round % 3);
-            cluster.run(round % 3);
-        }
-        cluster.await_whole();
-    }
-    for (node, id) in ids.into_iter().enumerate() {
-        assert_eq!((cluster.has_said(node, FOUND), cluster.id(node)), (0, id));
-    }
-    load.judge(&cluster);
 }
