@@ -18,6 +18,8 @@ use super::node_logs;
 /// How often what is asked again and again is asked at most, and how long it waits in between.
 const TRIES: u32 = 200;
 const BETWEEN: Duration = Duration::from_millis(100);
+/// Ends the attempts earlier if each of them waits for long.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Session {
     plan: Plan,
@@ -75,8 +77,13 @@ impl Session {
             None => (line, 1),
         };
         let mut got = Vec::new();
+        let mut deadline = None;
         for attempt in 0..tries {
             if attempt > 0 {
+                let now = self.cluster().now();
+                if now > *deadline.get_or_insert(now + RETRY_TIMEOUT) {
+                    break;
+                }
                 self.cluster().wait(BETWEEN);
             }
             let actual = self.perform(line);
