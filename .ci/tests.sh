@@ -53,9 +53,14 @@ marked_tests() {
     local names passed
     mapfile -t names < <(xtask list-ignored "$1")
     [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$1\""
-    cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
+    # These tests compute, or keep clusters under load.
+    RUST_TEST_THREADS=$(nproc) cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
     passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")
     [[ $passed == "${#names[@]}" ]] || fail "$passed tests ran, but ${#names[@]} are marked \"$1\""
+}
+
+planted_bugs() {
+    marked_tests 'planted bug;'
 }
 
 long_tests() {
@@ -144,8 +149,8 @@ exhaustive_faults() {
 # Whole nodes under seeds. A failing one prints the command that replays it.
 simulation() {
     build_programs
-    # The tests and the long tests have run seeds 0 to 4. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
-    "$PROGRAMS/aryavarth-sim" --seeds 5..64
+    # The tests run seed 0. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
+    "$PROGRAMS/aryavarth-sim" --seeds 1..64
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
     "$PROGRAMS/aryavarth-sim" --seeds 2000001..2000009 # logs that exceed the memory
     "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000004 # both

@@ -87,11 +87,12 @@ fn bound(bug: Planted) -> u64 {
 }
 
 /// Tries the seed that has found the bug last, and then all others. Any change of the messages between
-/// nodes changes what the seeds do; the new seed is printed then.
-fn find(bug: Planted, last: u64) {
+/// nodes changes what the seeds do; the new seed is printed then. Returns the seed and its violation.
+fn find(bug: Planted, last: u64) -> (u64, String) {
     let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
-    let found = seeds.find(|seed| run(*seed, Some(bug), Events::Hashed).violation.is_some());
-    let Some(seed) = found else {
+    let found =
+        seeds.find_map(|seed| Some((seed, run(seed, Some(bug), Events::Hashed).violation?)));
+    let Some((seed, violation)) = found else {
         panic!("{bug:?} is not found within {} seeds", bound(bug));
     };
     if seed != last {
@@ -102,149 +103,149 @@ fn find(bug: Planted, last: u64) {
     if seed >= CLEAN_SEEDS {
         clean(seed);
     }
+    (seed, violation)
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn acknowledging_before_the_sync_is_found() {
     find(Planted::AckBeforeSync, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn counting_a_commit_wrongly_is_found() {
     find(Planted::CommitMiscounted, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn applying_before_the_commit_is_found() {
     find(Planted::AppliedBeforeCommitted, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
     find(Planted::TruncationForgotten, 37);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
     find(Planted::LeaseOnStoppingClock, 165);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
     find(Planted::ReadBeforeReady, 6);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
     find(Planted::StaleOverlay, 1);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
     find(Planted::SnapshotWithoutTail, 1);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
     find(Planted::PurgeTooEarly, 1);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_node_that_goes_by_its_own_clock_is_found() {
     find(Planted::ClockNotCompared, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
     find(Planted::FollowerDoesNotWait, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
     find(Planted::SplitKeysNotCopied, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
     find(Planted::SplitNotBarred, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
     find(Planted::SplitNotNoticed, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
     find(Planted::StreamEntryLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
     find(Planted::StreamEntryRepeated, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lost_pending_entry_is_found() {
     find(Planted::PendingEntryLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
     find(Planted::AcknowledgmentLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
     find(Planted::ElementsNotRemoved, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
     find(Planted::BlockedPopNotWritten, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn an_evicted_key_that_returns_is_found() {
     find(Planted::EvictionNotLogged, 0);
 }
 
 /// Each key by itself stays linearizable, so only the check of transactions finds this.
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
-    let bug = Planted::LaterKeysNotWatched;
-    let found = (1..bound(bug)).find_map(|seed| run(seed, Some(bug), Events::Hashed).violation);
-    assert!(found.as_ref().is_some_and(|it| it.contains("not strictly serializable")), "{found:?}");
+    let (_, violation) = find(Planted::LaterKeysNotWatched, 1);
+    assert!(violation.contains("not strictly serializable"), "{violation}");
 }
 
 /// A panic on the simulation's own thread is a seed that failed, like any other.
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "planted bug; `.ci/run` runs it"]
 fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {
-    let seeds = format!("0..{}", bound(Planted::CheckpointPanics));
-    let arguments = ["--seeds", &seeds, "--bug", "CheckpointPanics", "--threads", "1"];
+    let seed = find(Planted::CheckpointPanics, 0).0.to_string();
+    let arguments = ["--seed", &seed, "--bug", "CheckpointPanics", "--threads", "1"];
     let done = Command::new(env!("CARGO_BIN_EXE_aryavarth-sim")).args(arguments).output().unwrap();
     let text = String::from_utf8(done.stdout).unwrap();
     assert_eq!(done.status.code(), Some(1), "{text}");
