@@ -36,4 +36,4 @@ pub use process::{Log, Process, program, send_signal};
 pub use reply::{Reply, request, take};
 pub use server::TestServer;
 pub use wait::{TIMEOUT, eventually, eventually_some, poll};
-pub use watch::{check_processes, exit_on_server_panic};
+pub use watch::{check_processes, exit_on_panic_in, exit_on_server_panic};

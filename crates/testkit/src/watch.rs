@@ -98,14 +98,23 @@ pub fn check_processes() {
 /// For servers within the test program: a panic in one of their threads ends the program, as it
 /// ends a server. Many such threads are never joined, and a runtime ignores the panics of tasks.
 pub fn exit_on_server_panic() {
+    exit_on_panic_in(|| {
+        std::thread::current().name().is_some_and(|it| it.starts_with("aryavarth-"))
+    });
+}
+
+/// As [`exit_on_server_panic`], for nodes that share a thread with their test. `is_server` shows whether
+/// the code that panics belongs to a node. The first call in a program decides.
+pub fn exit_on_panic_in(is_server: fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let default = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let thread = std::thread::current();
-            let Some(name) = thread.name().filter(|name| name.starts_with("aryavarth-")) else {
+            if !is_server() {
                 return default(panic);
-            };
+            }
+            let thread = std::thread::current();
+            let name = thread.name().unwrap_or_default();
             // The output of `eprintln` is captured, and would be lost.
             let _ = writeln!(io::stderr(), "server thread {name} {panic}");
             std::process::exit(PANICKED);

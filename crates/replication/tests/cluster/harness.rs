@@ -146,6 +146,8 @@ impl Drop for Process {
 
 /// The settings of node `number`, on an address and a port that no other test uses.
 pub fn config(number: u8, port: u16) -> NodeConfig {
+    // Each node of each test needs a configuration.
+    aryavarth_testkit::exit_on_panic_in(|| tokio::task::try_id().is_some());
     NodeConfig {
         identity: Identity {
             cluster: ClusterId(0xC1),
