@@ -70,6 +70,13 @@ impl KnownFiles {
         Some(entry.relation)
     }
 
+    /// Whether the store has written a file with this [`fingerprint`].
+    pub fn has_written(&self, fingerprint: &str) -> bool {
+        self.entries
+            .iter()
+            .any(|it| it.relation == Relation::Written && it.fingerprint == fingerprint)
+    }
+
     /// Adds a file as [superseded](Relation::Superseded), unless it is known.
     pub fn supersede(&mut self, file: &Path) -> io::Result<()> {
         match self.relation(file) {

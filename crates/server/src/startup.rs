@@ -134,7 +134,7 @@ impl Running {
         drop(self.admin);
         let load = self.load.map(|load| load.join().expect("the load does not panic"));
         if let Some(Err((error, found))) = load {
-            if let Err(error) = found.abandon() {
+            if let Err(error) = found.mark.abandon() {
                 tracing::warn!(%error, "the incomplete store was not removed: the next start removes it");
             }
             return Err(old_data(error));
@@ -176,8 +176,7 @@ pub fn start_node_on(
 ) -> Result<Running> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
-    let earlier =
-        divergence::resolve(&config, sources).map_err(|error| Error::OldData(error.to_string()))?;
+    divergence::resolve(&config, sources).map_err(|error| Error::OldData(error.to_string()))?;
     if config.cluster == Switch::Yes {
         refuse_old_data(&config, sources, &directory)?;
     }
@@ -202,7 +201,6 @@ pub fn start_node_on(
     } else {
         rdb_files::find(&config, sources, &directory).map_err(old_data)?
     };
-    let found = found.map(|found| Found { earlier, ..found });
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
             server.loading.begin(found.bytes());
@@ -238,7 +236,7 @@ fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Resu
     let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
         return Ok(());
     };
-    found.abandon().map_err(old_data)?;
+    found.mark.abandon().map_err(old_data)?;
     let advice = match config.mode() {
         Mode::Replicated => {
             "On the first node, start the server once without `replicated`; on other nodes, move the files away"

@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, StoreAccess};
-use aryavarth_cluster::clock;
 use aryavarth_exit::known_files::{KnownFiles, fingerprint};
-use aryavarth_settings::{Config, HANDOVER, Sources, Switch};
+use aryavarth_settings::{Config, Sources, Switch};
 
-use super::found::{MARK, files_to_load, sync_directory};
-use super::own_files::{Header, files_with_data, hand_over};
+use super::earlier_store;
+use super::found::{MARK, files_to_load};
+use super::own_files::{Header, end_handover, files_with_data, is_handed_over};
 use super::save::dump_path;
 
 /// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.
@@ -44,37 +44,12 @@ enum Verdict {
     Refuse(String),
 }
 
-/// A store that has made room for the load of unknown files.
-pub(crate) struct EarlierStore {
-    directory: PathBuf,
-    folder: PathBuf,
-    was_handed_over: bool,
-}
-
-impl EarlierStore {
-    fn move_aside(directory: &Path) -> io::Result<EarlierStore> {
-        let now = clock::wall().as_millis();
-        let folder = directory.join(format!("{SEGMENTS}-before-redis-{now}"));
-        fs::rename(directory.join(SEGMENTS), &folder)?;
-        sync_directory(&folder)?;
-        let was_handed_over = directory.join(HANDOVER).exists();
-        Ok(EarlierStore { directory: directory.to_owned(), folder, was_handed_over })
-    }
-
-    /// Called after a failed load, when its store and its mark are gone.
-    pub(super) fn move_back(&self) -> io::Result<()> {
-        fs::rename(&self.folder, self.directory.join(SEGMENTS))?;
-        sync_directory(&self.folder)?;
-        if self.was_handed_over { hand_over(&self.directory) } else { Ok(()) }
-    }
-}
-
-/// Carries out the verdict. Returns the store if it was moved aside.
+/// Carries out the verdict.
 ///
 /// # Errors
 /// If the directory cannot be changed, or the operator must choose. The text says how.
-pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<Option<EarlierStore>> {
-    let mut earlier = None;
+pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
+    earlier_store::recover(&config.dir)?;
     // If the directory cannot be read, opening the store says why. An interrupted load begins again.
     if let Ok(Some(store)) = KvStore::folder(&OsDisk::new(), &config.dir)
         && !config.dir.join(MARK).exists()
@@ -84,10 +59,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<Option<E
         let files = names.join(", ");
         match decide(config, sources, &store, &unknown)? {
             Verdict::Continue => {}
-            Verdict::Load => {
-                let kept = earlier.insert(EarlierStore::move_aside(&config.dir)?).folder.display();
-                tracing::warn!(files, %kept, "new files replace the data: the earlier store is kept");
-            }
+            Verdict::Load => return earlier_store::move_aside(&config.dir),
             Verdict::Refuse(steps) => {
                 return Err(io::Error::other(format!(
                     "the store and the files beside it have diverged, and each may have writes that the \
@@ -98,12 +70,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<Option<E
             }
         }
     }
-    let note = config.dir.join(HANDOVER);
-    if note.exists() {
-        fs::remove_file(&note)?;
-        sync_directory(&note)?;
-    }
-    Ok(earlier)
+    end_handover(&config.dir)
 }
 
 /// The table of this module.
@@ -133,7 +100,7 @@ fn decide(
         }));
     }
     let is_empty = |store: KvStore| store.keyspaces().iter().all(|keyspace| keyspace.len == 0);
-    let is_saved = config.dir.join(HANDOVER).exists();
+    let is_saved = is_handed_over(&config.dir);
     // The folder of a converted KVS1 store may also have the logs of other programs.
     if folder.ends_with(SEGMENTS) && (is_saved || read_store(config)?.is_some_and(is_empty)) {
         return Ok(Verdict::Load);

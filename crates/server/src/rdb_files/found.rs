@@ -16,7 +16,7 @@ use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_values::append_only::files_of_manifest;
 use rustix::fs::{FlockOperation, flock};
 
-use super::divergence::EarlierStore;
+use super::earlier_store;
 use super::load::LoadError;
 use super::own_files::is_of_redis;
 
@@ -30,24 +30,9 @@ const EXPLANATION: &str = "A server is loading the data of a Redis from this dir
 pub(crate) struct Found {
     pub files: Vec<PathBuf>,
     pub mark: Mark,
-    /// The store that the files replace.
-    pub earlier: Option<EarlierStore>,
 }
 
 impl Found {
-    /// Removes the incomplete store after a failed load, so that the directory is as it was before.
-    ///
-    /// # Errors
-    /// [`LoadError`]. The next start tries again.
-    pub fn abandon(&self) -> Result<(), LoadError> {
-        let path = self.mark.path();
-        remove_store(path.parent().unwrap_or(path))?;
-        let failed = |source| LoadError::Io { path: path.to_owned(), source };
-        // First, as a start that finds the mark removes the store.
-        self.mark.clear().map_err(failed)?;
-        self.earlier.iter().try_for_each(EarlierStore::move_back).map_err(failed)
-    }
-
     /// The length of all files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
@@ -63,7 +48,7 @@ pub(crate) struct Mark {
 
 impl Mark {
     /// Creates the mark on the disk, or takes over that of an interrupted load.
-    fn set(path: &Path) -> Result<Mark, LoadError> {
+    pub(super) fn set(path: &Path) -> Result<Mark, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let options =
             File::options().create(true).truncate(false).read(true).write(true).open(path);
@@ -85,6 +70,20 @@ impl Mark {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Removes the incomplete store after a failed load, so that the directory is as it was before.
+    ///
+    /// # Errors
+    /// [`LoadError`]. The next start tries again.
+    pub fn abandon(&self) -> Result<(), LoadError> {
+        let path = self.path();
+        let directory = path.parent().unwrap_or(path);
+        remove_store(directory)?;
+        let failed = |source| LoadError::Io { path: path.to_owned(), source };
+        // First, as a start that finds the mark removes the store.
+        self.clear().map_err(failed)?;
+        earlier_store::move_back(directory).map_err(failed)
     }
 
     /// Removes the mark from the disk. From then on, the store is the data.
@@ -125,8 +124,8 @@ pub(crate) fn find(
             mark.clear().map(|()| None).map_err(|source| failed(&mark_path, source))
         }
         (true, None) => Ok(None),
-        (false, Some(mark)) => Ok(Some(Found { files, mark, earlier: None })),
-        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)?, earlier: None })),
+        (false, Some(mark)) => Ok(Some(Found { files, mark })),
+        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)? })),
     }
 }
 

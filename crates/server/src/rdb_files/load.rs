@@ -96,6 +96,9 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     super::divergence::note_files(&server.config.current());
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
+    if let Err(error) = super::earlier_store::retire(&server.config.current().dir) {
+        tracing::warn!(%error, "earlier store not renamed: the next start tries again");
+    }
     let seconds = server.loading.seconds();
     let skipped = loader.skipped;
     tracing::info!(

@@ -17,6 +17,7 @@
 mod applier;
 pub(crate) mod divergence;
 mod dump;
+mod earlier_store;
 mod found;
 mod load;
 pub(crate) mod names;

@@ -12,7 +12,7 @@ use aryavarth_connections::clients::Origin;
 use aryavarth_data::error::CommandError;
 use aryavarth_settings::{Config, HANDOVER, SetError};
 
-use super::{divergence, found, own_files, store_copy};
+use super::{divergence, earlier_store, found, own_files, store_copy};
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";
@@ -20,7 +20,7 @@ const BACKUPS: &str = "backups";
 const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
-const OWN: [&str; 11] = [
+const OWN: [&str; 12] = [
     SEGMENTS,
     "logs",
     NODE_FILE,
@@ -29,6 +29,7 @@ const OWN: [&str; 11] = [
     "cluster.version",
     HANDOVER,
     found::MARK,
+    earlier_store::DURING_LOAD,
     divergence::SEEN,
     own_files::ORIGINALS,
     store_copy::FOLDER,

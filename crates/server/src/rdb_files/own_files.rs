@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
-use aryavarth_exit::known_files::{KnownFiles, Relation};
+use aryavarth_exit::known_files::{KnownFiles, Relation, fingerprint};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, HANDOVER, Switch};
 use aryavarth_topology::Mode;
@@ -135,8 +135,26 @@ pub(super) fn keeps_append_only(config: &Config) -> bool {
 }
 
 /// Notes that the files for Redis have all data of the store.
-pub(super) fn hand_over(directory: &Path) -> io::Result<()> {
-    replace(&directory.join(HANDOVER), HANDOVER_TEXT)
+pub(super) fn hand_over(config: &Config) -> io::Result<()> {
+    let saved = fingerprint(&dump_path(config))?;
+    replace(&config.dir.join(HANDOVER), &format!("{HANDOVER_TEXT}{saved}\n"))
+}
+
+/// Whether the present store has left that note. An operator may have restored another store since.
+pub(super) fn is_handed_over(directory: &Path) -> bool {
+    let Ok(note) = fs::read_to_string(directory.join(HANDOVER)) else { return false };
+    let saved = note.lines().last().unwrap_or_default();
+    directory.join(divergence::SEEN).exists()
+        || KnownFiles::read(directory).is_ok_and(|known| known.has_written(saved))
+}
+
+pub(super) fn end_handover(directory: &Path) -> io::Result<()> {
+    let note = directory.join(HANDOVER);
+    if !note.exists() {
+        return Ok(());
+    }
+    fs::remove_file(&note)?;
+    sync_directory(&note)
 }
 
 /// Makes a Redis refuse the append-only files. Called before the first write of a client.
@@ -179,8 +197,12 @@ pub(super) fn renew_append_only(config: &Config) -> io::Result<()> {
     let next = old.iter().filter_map(number).max().unwrap_or(0).saturating_add(1);
     let [base, later] = ["base.rdb", "incr.aof"].map(|end| format!("{}.{next}.{end}", all.name));
     // With a hard link, `cp` of a backup onto the RDB file would change the base, too.
+    // So a link serves only if the volume has no room for a copy.
     let unfinished = all.folder.join(format!("{}.tmp", all.name));
-    copy(&dump_path(config), &unfinished)?;
+    let dump = dump_path(config);
+    // A crash may have left a link, and a copy onto it would empty the RDB file.
+    let _ = fs::remove_file(&unfinished);
+    copy(&dump, &unfinished).or_else(|error| fs::hard_link(&dump, &unfinished).or(Err(error)))?;
     install(config, &unfinished, &all.folder.join(&base))?;
     create_private(&all.folder.join(&later))?.sync_all()?;
     sync_directory(&all.manifest)?;

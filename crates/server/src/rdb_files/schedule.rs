@@ -151,6 +151,6 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     match config.mode() {
         // The other nodes may have continued.
         Mode::Replicated => Ok(()),
-        _ => own_files::hand_over(&config.dir).map_err(CommandError::because),
+        _ => own_files::hand_over(&config).map_err(CommandError::because),
     }
 }

@@ -119,6 +119,31 @@ fn the_store_returns_if_the_file_cannot_be_loaded() {
 }
 
 #[test]
+fn the_store_returns_after_a_start_that_ended_before_its_load() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    serve(path, &[], &["SET old 1", "SAVE"]);
+    fs::write(path.join("dump.rdb"), backup()).unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    assert!(Service::open_in(path, Sources::default(), &[("port", &port)]).is_err());
+    fs::remove_file(path.join("dump.rdb")).unwrap();
+    assert_eq!(serve(path, &[], &[]), "old");
+}
+
+#[test]
+fn a_restored_store_is_not_replaced_by_the_file_of_its_predecessor() {
+    let restored = directory(&[]);
+    serve(restored.path(), &[], &["SET restored 1", "SAVE"]);
+    let directory = directory(&[]);
+    let path = directory.path();
+    serve(path, &[], &["SAVE"]);
+    fs::remove_dir_all(path.join("segments")).unwrap();
+    fs::rename(restored.path().join("segments"), path.join("segments")).unwrap();
+    assert_refused(path, &[], "diverged");
+}
+
+#[test]
 fn a_save_keeps_each_file_that_appeared_meanwhile() {
     let directory = directory(&[]);
     let path = directory.path();
