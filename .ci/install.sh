@@ -3,6 +3,11 @@
 # Everything that is not a Debian package. It stays for the next run.
 TOOLS=$TARGET/tools
 
+# exclusively LOCK COMMAND…: runs the command while no other step holds the lock.
+exclusively() {
+    { flock 9 && "${@:2}" 9>&-; } 9>"$SHARED/$1.lock"
+}
+
 # Shows an installation, and repeats it, as a registry can fail for a moment.
 try_install() {
     local pause

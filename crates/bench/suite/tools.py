@@ -25,7 +25,7 @@ INSTALL = 'cannot_run() { echo "$*" >&2; exit 1; }; source .ci/install.sh; "$@"'
 def install(*call):
     """Calls a function of .ci/install.sh."""
     with tempfile.TemporaryDirectory() as scratch:
-        variables = {**os.environ, "TARGET": str(TARGET), "SCRATCH": scratch}
+        variables = {**os.environ, "TARGET": str(TARGET), "SHARED": scratch}
         if subprocess.run(["bash", "-c", INSTALL, "install", *call], cwd=ROOT, env=variables).returncode:
             fail(f"cannot install {call[-1]}; the reason is above")
 
