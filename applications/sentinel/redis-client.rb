@@ -1,4 +1,5 @@
 # redis-client, the library of Sidekiq 7 and later.
+# Repeats writes: with Sentinel, `reconnect_attempts` is 2 by default, also after a timeout
 require 'redis-client'
 require_relative 'app'
 
