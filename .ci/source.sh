@@ -32,7 +32,7 @@ lints() {
 }
 
 library_documentation() {
-    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --target-dir "$TARGET/lints"
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --keep-going --target-dir "$TARGET/lints"
 }
 
 # The documentation builds as a book, and each link in it has its page and its heading.

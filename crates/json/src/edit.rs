@@ -126,7 +126,7 @@ pub fn clear(value: &mut Value) -> bool {
     true
 }
 
-/// How [`write`] treats a path with matches, and one without.
+/// How [`write()`] treats a path with matches, and one without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write {
     /// Replaces the matches, or adds a member.

@@ -43,7 +43,7 @@ enum Count {
     Indexed,
 }
 
-/// The fields of [`Hash`].
+/// The fields of [`struct@Hash`].
 const FIELDS: &str = "m1 m2 count a vector";
 const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json", "{c}own-json"];
 /// The vector whose neighbours are searched.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The commands are deterministic: they name the members that were chosen, and deadlines as moments. Every
-//! write of a command passes [`note_record`] or [`note_elements`], beside its keyspace events. So a new command
+//! write of a command passes `note_record` or `note_elements`, beside its keyspace events. So a new command
 //! reaches replicas without a description, which only makes it shorter.
 //!
 //! Only idempotent producers of streams need commands of Redis 8.6.

@@ -11,8 +11,8 @@
 //! In a cluster, the leader of a shard removes the elements of its collections. The removals are in
 //! the log of the shard, so all replicas remain the same.
 //!
-//! A sweep also removes the [expired fields](expired_fields) of the large hashes that it finds, and
-//! the pending entries of [removed groups](removed_groups) of large streams.
+//! A sweep also removes the expired fields of the large hashes that it finds, and
+//! the pending entries of removed groups of large streams.
 
 pub(crate) mod expired_fields;
 pub(crate) mod removed_groups;
