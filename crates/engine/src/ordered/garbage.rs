@@ -224,7 +224,9 @@ impl Garbage {
         if passed >= self.awaited && !self.queue.is_empty() {
             self.awaited = version.0;
             let (noted, version) = (Arc::clone(&self.passed), version.0);
-            defer(&pin(), move || noted.store(version, Ordering::Release));
+            // Any thread may run this, even after that of a later version. If `passed` fell below
+            // `awaited`, nothing would raise it again.
+            defer(&pin(), move || _ = noted.fetch_max(version, Ordering::Release));
         } else if self.since_advance >= MANY_WAITING {
             self.since_advance = 0;
             collect();

@@ -143,3 +143,36 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
         is_done.store(true, Ordering::Relaxed);
     });
 }
+
+#[test]
+fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
+    use crate::reclaim::{collect, wait_for_readers};
+    let await_actions = || aryavarth_testkit::eventually("readers leave", wait_for_readers);
+    let tree = Tree::new();
+    let mut log = Log::default();
+    let mut retire_nodes = || {
+        insert(&tree, &mut log, b"key");
+        let mut batch = tree.batch();
+        batch.clear();
+        batch.commit();
+    };
+    retire_nodes();
+    await_actions();
+    tree.collect(0);
+    await_actions();
+
+    // The actions of two versions expire together. The nested collection runs the later one first.
+    let guard = crossbeam_epoch::pin();
+    collect();
+    guard.defer(collect);
+    tree.collect(0);
+    retire_nodes();
+    drop(guard);
+    await_actions();
+
+    aryavarth_testkit::eventually("old nodes are freed", || {
+        collect();
+        tree.collect(1_000);
+        tree.writer().garbage.len() == 0
+    });
+}
