@@ -6,7 +6,6 @@
 mod attacks;
 #[path = "support/embedded.rs"]
 mod embedded;
-mod faults;
 mod hostile;
 mod large_collections;
 mod operation;

@@ -6,7 +6,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_settings::{Bytes, EvictionPolicy, Span};
 use redis::{Connection, RedisResult, Value};
 
-use crate::faults::machine::{Machine, code, run};
+use crate::machine::{Machine, code, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

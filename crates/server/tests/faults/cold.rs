@@ -5,7 +5,7 @@ use aryavarth::{Durability, Snapshot};
 use aryavarth_settings::Bytes;
 use aryavarth_testkit::{Connection, Reply, eventually, request};
 
-use crate::faults::machine::Machine;
+use crate::machine::Machine;
 
 const WORKERS: &str = "aryavarth-io";
 const OWNERS: usize = 8;

@@ -5,7 +5,7 @@ use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use redis::Value;
 
-use crate::faults::machine::{Machine, code, run};
+use crate::machine::{Machine, code, run};
 
 /// Turns over a bit of `value` wherever it stands in the log.
 fn corrupt(disk: &SimDisk, value: &[u8]) {

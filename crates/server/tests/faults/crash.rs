@@ -12,7 +12,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
 use redis::Value;
 
-use crate::faults::machine::{DIRECTORY, Machine, connect, run};
+use crate::machine::{DIRECTORY, Machine, connect, run};
 
 const CLIENTS: usize = 4;
 const STEPS: u32 = 40;

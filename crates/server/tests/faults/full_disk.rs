@@ -6,7 +6,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_testkit::eventually;
 use redis::{Connection, Value};
 
-use crate::faults::machine::{Machine, code, run};
+use crate::machine::{Machine, code, run};
 
 fn fill(client: &mut Connection) -> u32 {
     let value = "x".repeat(1000);

@@ -9,7 +9,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_testkit::{TIMEOUT, eventually};
 use redis::{Connection, Pipeline, RedisResult};
 
-use crate::faults::machine::{Machine, code, run};
+use crate::machine::{Machine, code, run};
 
 /// The commands that build one generation of data. Some keys are in each generation, and some in only one.
 fn data(name: &str, strings: usize) -> Pipeline {

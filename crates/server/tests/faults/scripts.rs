@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
 
-use crate::faults::machine::{DIRECTORY, Machine};
+use crate::machine::{DIRECTORY, Machine};
 
 const STEPS: i64 = 20;
 /// Every third run is so long that it moves to a thread of its own.

@@ -7,7 +7,7 @@ use aryavarth_testkit::eventually_some;
 use aryavarth_write_path::QueueId;
 use redis::Value;
 
-use crate::faults::machine::{Machine, code, run};
+use crate::machine::{Machine, code, run};
 
 #[test]
 fn a_failed_sync_is_reported_to_waiting_clients_and_stops_later_writes() {

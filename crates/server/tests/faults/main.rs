@@ -1,10 +1,17 @@
 //! What a server does when the machine fails it: nothing acknowledged is lost, nothing is applied
 //! twice, reads go on, and every answer says what is so.
+//!
+//! These tests are a program of their own. A full disk gets room only when all readers of the
+//! process have left, and other tests hold a reader for seconds.
+
+#![allow(missing_docs, clippy::unwrap_used)]
 
 mod changes;
 mod cold;
 mod corruption;
 mod crash;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod full_disk;
 mod machine;
 mod replacement;
