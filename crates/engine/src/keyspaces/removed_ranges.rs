@@ -5,7 +5,7 @@
 //!         ├────────┤          ├─────┼────────┤       each with the last sequence that it removes
 //! ```
 //!
-//! The manifest has them behind the list of keyspaces:
+//! The manifest stores the removed ranges after the list of keyspaces:
 //!
 //! ```text
 //!  +--------------+-----------+  each: +--------------+--------------+------------+
