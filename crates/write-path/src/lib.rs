@@ -54,7 +54,7 @@ use std::time::Duration;
 
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, Operation, Term, WriteBatch};
 use aryavarth_cluster::clock;
-use aryavarth_replication::Chain;
+use aryavarth_replication::{Chain, in_place};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
@@ -85,6 +85,9 @@ const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which a waiting thread checks its condition in any case: a batch can also complete while the
 /// queue is locked.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How long the other tasks of a thread wait while one of them waits for a locked queue.
+const BLOCKING_WAIT: Duration = Duration::from_millis(10);
 
 /// Evaluates and proposes the writes of one shard. Shared by all workers.
 ///
@@ -231,8 +234,11 @@ impl WriteQueue {
     }
 
     /// Locks the queue, to evaluate commands.
+    ///
+    /// A transaction can hold the lock for seconds. If a task of the node waits for it, heartbeats
+    /// continue on another thread.
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.try_lock_for(BLOCKING_WAIT).unwrap_or_else(|| in_place(|| self.state.lock()))
     }
 
     /// Locks the queue, unless another thread has locked it.

@@ -274,4 +274,26 @@ mod tests {
         assert_eq!(queue.outcomes().failure(BatchNumber(2)), None);
         assert!(queue.lock().is_quiet());
     }
+
+    #[test]
+    fn other_tasks_continue_while_a_completion_waits_for_a_locked_queue() {
+        let (completion_task, completions) = CompletionTask::new();
+        let log = Fickle { completions, refuses: Arc::default() };
+        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_time().build().unwrap();
+        let mut transaction = write_queues.of(QueueId::FIRST).lock();
+        transaction.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+        transaction.flush();
+
+        // The only thread takes the tasks in this order.
+        runtime.spawn(completion_task.run(write_queues.clone(), || ()));
+        let (heartbeat, received) = std::sync::mpsc::channel();
+        runtime.spawn(async move { heartbeat.send(()) });
+        received.recv_timeout(Duration::from_secs(60)).unwrap();
+
+        drop(transaction);
+        let batch = BatchId { queue_id: QueueId::FIRST, number: BatchNumber::FIRST };
+        runtime.block_on(write_queues.completion(batch));
+    }
 }
