@@ -48,23 +48,32 @@ run_built() {
     (cd "crates/$crate" && "$program" "$@")
 }
 
-# Runs all tests that are ignored for a reason that begins with $1.
+# marked_tests REASON [OPTION…]: runs all tests that are ignored for a reason that begins so. Cargo gets the options.
 marked_tests() {
-    local names passed
-    mapfile -t names < <(xtask list-ignored "$1")
-    [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$1\""
+    local reason=$1 names passed
+    shift
+    mapfile -t names < <(xtask list-ignored "$reason")
+    [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$reason\""
     # These tests compute, or keep clusters under load.
-    RUST_TEST_THREADS=$(nproc) cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 1))} \
+        cargo test --workspace "${@:---tests}" --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
     passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")
-    [[ $passed == "${#names[@]}" ]] || fail "$passed tests ran, but ${#names[@]} are marked \"$1\""
+    [[ $passed == "${#names[@]}" ]] || fail "$passed tests ran, but ${#names[@]} are marked \"$reason\""
 }
 
 planted_bugs() {
     marked_tests 'planted bug;'
 }
 
+# Unoptimised servers would take several times as long.
 long_tests() {
-    marked_tests 'long;'
+    build_optimised
+    PROGRAMS=$TARGET/release marked_tests 'long;'
+}
+
+counted_memory() {
+    build_optimised
+    marked_tests 'needs an optimised build' --release --test memory
 }
 
 # They create network namespaces and mounts, give files to other users, and delay syncs with strace.
@@ -116,7 +125,8 @@ interleavings() {
 }
 
 exhaustive_crashes() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated crash:: --include-ignored
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated crash::
+    ARYAVARTH_EXHAUSTIVE=1 marked_tests 'exhaustive;'
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built cli command_line survives_kill_9
 }
 

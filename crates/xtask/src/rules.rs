@@ -143,6 +143,8 @@ pub const EXTERNAL_NAMES: &[&str] =
 /// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
 pub const REASONS_TO_IGNORE: &[&str] = &[
     "long;",                      // long tests
+    "exhaustive;",                // exhaustive crashes
+    "needs an optimised build",   // counted memory
     "planted bug;",               // planted bugs
     "needs root",                 // tests that need root
     "needs the whole machine",    // thirty nodes

@@ -23,6 +23,7 @@ mod ways_out;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use aryavarth_testkit::TestServer;
 use assert_cmd::Command;
@@ -114,7 +115,8 @@ fn aryavarth() -> Command {
 }
 
 fn program() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_aryavarth"))
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| aryavarth_testkit::program("aryavarth"));
+    &PROGRAM
 }
 
 /// The JSON error on standard error.

@@ -36,25 +36,25 @@ fn writes_synced_at_once() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn writes_left_to_the_system() {
     EveryCall::new(&history(workloads::writes()), Durability::Os, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn writes_synced_at_intervals() {
     EveryCall::new(&history(workloads::writes()), INTERVAL, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn maintenance_of_a_store_synced_at_once() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn maintenance_of_a_store_left_to_the_system() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Os, new_disk).run();
 }
@@ -65,13 +65,13 @@ fn tombstones_outlive_what_they_hide() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn values_with_another_deadline_synced_at_once() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn values_with_another_deadline_left_to_the_system() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Os, new_disk).run();
 }
@@ -83,7 +83,7 @@ fn blind_writes_of_colliding_keys() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn blind_writes_in_other_workloads() {
     crate::common::IS_COLD.set(true);
     for steps in [workloads::maintenance(), workloads::deadlines(), workloads::long(40, 1)] {
@@ -96,19 +96,19 @@ fn long_mix(durability: Durability) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn long_mixes_synced_at_once() {
     long_mix(Durability::Always);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn long_mixes_left_to_the_system() {
     long_mix(Durability::Os);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn long_mixes_synced_at_intervals() {
     long_mix(INTERVAL);
 }

@@ -139,26 +139,26 @@ fn each_command_has_a_case_and_a_sample_counts_its_memory() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "needs an optimised build"]
 fn each_command_counts_long_words_times_many_elements() {
     check("", [Shape { long: KINDS, width: 0, many: 300 }]);
 }
 
 /// The charge for one long word could hide a missing charge for another.
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "needs an optimised build"]
 fn each_command_counts_each_long_word_in_turn() {
     check("", KINDS.chunks(1).map(|long| Shape { long, width: 0, many: 300 }));
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "needs an optimised build"]
 fn each_command_counts_wide_elements() {
     check("", [Shape { long: &[], width: 40_000, many: 400 }]);
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "needs an optimised build"]
 fn each_command_counts_very_many_elements() {
     check("", [Shape { long: &[], width: 0, many: 20_000 }]);
 }

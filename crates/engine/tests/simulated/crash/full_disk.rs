@@ -45,7 +45,7 @@ fn empty(image: &SimDisk) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
+#[ignore = "exhaustive; `.ci/run full` runs it"]
 fn a_full_store_that_is_emptied() {
     let store = reopen(&small_disk(), Durability::Always).unwrap();
     let count = (0..).find(|number| store.set(key(*number), value("", LENGTH)).is_err()).unwrap();
