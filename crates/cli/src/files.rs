@@ -271,18 +271,6 @@ pub fn refuse_foreign_directory(path: &Path) -> Result<()> {
     }
 }
 
-/// Called before a write to the store in `directory`. The files for a Redis then lack data, so a server must not
-/// prefer them to the store.
-pub fn end_handover(directory: &Path) -> Result<()> {
-    let note = directory.join(aryavarth_settings::HANDOVER);
-    match fs::remove_file(&note).and_then(|()| File::open(directory)?.sync_all()) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Failure::file("remove", &note, &error))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Called after the import of an RDB file. If it lies beside the store, a server must know that the
 /// store has loaded it.
 pub fn note_import(directory: &Path, file: &Path) -> Result<()> {

@@ -15,6 +15,9 @@ use aryavarth::disk::OsDisk;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+/// A file beside the store. It exists while the files for a Redis have all data of the store: from a
+/// shutdown until the next start, or the next write of the command line.
+pub const HANDOVER: &str = "handed-over-to-redis";
 const LIST: &str = "known-files";
 /// Number of bytes at each end of a file in its fingerprint. An RDB file ends with a checksum.
 const SAMPLE: u64 = 4096;
@@ -134,6 +137,17 @@ impl KnownFiles {
         self.on_disk.clone_from(&self.entries);
         Ok(())
     }
+}
+
+/// Called before a write to the store in `directory`. The files for a Redis then lack data, so a
+/// server must not prefer them to the store.
+pub fn end_handover(directory: &Path) -> io::Result<()> {
+    let note = directory.join(HANDOVER);
+    if !note.exists() {
+        return Ok(());
+    }
+    fs::remove_file(note)?;
+    File::open(directory)?.sync_all()
 }
 
 /// A hash of both ends of a file, and its length.

@@ -49,7 +49,7 @@ pub use kind::is_url;
 pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};
-pub use redis::{HANDOVER, NO_SENTINEL, RedisArguments, RedisCall, RedisOptions};
+pub use redis::{NO_SENTINEL, RedisArguments, RedisCall, RedisOptions};
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
 pub use shared::{Assignments, shared_name};

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
 use aryavarth_client::{Address, NodeAddress};
+use aryavarth_exit::known_files::{HANDOVER, end_handover};
 
 use crate::arguments::{Arguments, Command, Server};
 use crate::exit::Exit;
@@ -140,7 +141,8 @@ impl Context {
         self.refuse_to_write_alone(&store)?;
         if self.may_write() {
             interrupt_changes(&store)?;
-            crate::files::end_handover(directory)?;
+            end_handover(directory)
+                .map_err(|error| Failure::file("remove", &directory.join(HANDOVER), &error))?;
         }
         self.select(store)
     }

@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, StoreAccess};
-use aryavarth_exit::known_files::{KnownFiles, fingerprint};
+use aryavarth_exit::known_files::{KnownFiles, end_handover, fingerprint};
 use aryavarth_settings::{Config, Sources, Switch};
 
 use super::earlier_store;
 use super::found::{MARK, files_to_load};
-use super::own_files::{Header, end_handover, files_with_data, is_handed_over};
+use super::own_files::{Header, files_with_data, is_handed_over};
 use super::save::dump_path;
 
 /// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.

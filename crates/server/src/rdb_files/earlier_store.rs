@@ -16,9 +16,9 @@ use std::path::Path;
 
 use aryavarth::SEGMENTS;
 use aryavarth_cluster::clock;
+use aryavarth_exit::known_files::end_handover;
 
 use super::found::{MARK, Mark, sync_directory};
-use super::own_files::end_handover;
 
 pub(super) const DURING_LOAD: &str = "segments-during-load";
 

@@ -10,7 +10,8 @@ use std::path::{Component, Path, PathBuf};
 use aryavarth::SEGMENTS;
 use aryavarth_connections::clients::Origin;
 use aryavarth_data::error::CommandError;
-use aryavarth_settings::{Config, HANDOVER, SetError};
+use aryavarth_exit::known_files::HANDOVER;
+use aryavarth_settings::{Config, SetError};
 
 use super::{divergence, earlier_store, found, own_files, store_copy};
 

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
-use aryavarth_exit::known_files::{KnownFiles, Relation, fingerprint};
+use aryavarth_exit::known_files::{HANDOVER, KnownFiles, Relation, fingerprint};
 use aryavarth_os::files::create_private;
-use aryavarth_settings::{Config, HANDOVER, Switch};
+use aryavarth_settings::{Config, Switch};
 use aryavarth_topology::Mode;
 
 use super::divergence;
@@ -146,15 +146,6 @@ pub(super) fn is_handed_over(directory: &Path) -> bool {
     let saved = note.lines().last().unwrap_or_default();
     directory.join(divergence::SEEN).exists()
         || KnownFiles::read(directory).is_ok_and(|known| known.has_written(saved))
-}
-
-pub(super) fn end_handover(directory: &Path) -> io::Result<()> {
-    let note = directory.join(HANDOVER);
-    if !note.exists() {
-        return Ok(());
-    }
-    fs::remove_file(&note)?;
-    sync_directory(&note)
 }
 
 /// Makes a Redis refuse the append-only files. Called before the first write of a client.

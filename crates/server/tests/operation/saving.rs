@@ -79,7 +79,7 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
         info(&mut client, "rdb_changes_since_last_save") == "0"
     });
     service.end().unwrap();
-    assert!(directory.path().join(aryavarth_settings::HANDOVER).exists());
+    assert!(directory.path().join(aryavarth_exit::known_files::HANDOVER).exists());
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_redis_can_continue_after_save_and_a_sweep() {
     });
     eventually("the sweep", || elements.is_empty());
     service.end().unwrap();
-    assert!(directory.path().join(aryavarth_settings::HANDOVER).exists());
+    assert!(directory.path().join(aryavarth_exit::known_files::HANDOVER).exists());
 }
 
 #[test]

@@ -28,10 +28,6 @@ pub use options::{GROUPS, RedisOption, option, options};
 pub use rewrite::rewritten;
 pub use synonyms::{SYNONYMS, usual_name};
 
-/// A file in `dir`. It exists while the files for a Redis have all data of the store: from a shutdown until the
-/// next start, or the next write of the command line.
-pub const HANDOVER: &str = "handed-over-to-redis";
-
 /// The options of Redis that were given, and have no setting of their own here. Other crates
 /// cannot read their values: an option with an effect is a row of `table.rs`.
 #[derive(Clone, Default, PartialEq, Eq)]
