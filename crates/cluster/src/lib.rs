@@ -61,7 +61,7 @@ pub use options::{ClusterOptions, Policy};
 pub use peers::client::Peers;
 pub use peers::messages::{AdminRequest, CLIENT_REQUESTS, reason_to_retry, retry_later};
 pub use recovery::{Recovery, recover};
-pub use repair::replacement::open_or_replace;
+pub use repair::replacement::{awaits_first_replica, open_or_replace};
 pub use sentinel_addresses::SentinelAddresses;
 pub use shards::local_shards::{Authority, LocalShard, LocalShards};
 pub use shards::slots::Slots;

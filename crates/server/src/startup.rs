@@ -177,7 +177,7 @@ pub fn start_node_on(
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
     divergence::resolve(&config, sources).map_err(|error| Error::OldData(error.to_string()))?;
-    if config.cluster == Switch::Yes {
+    if config.cluster == Switch::Yes && !divergence::is_new_member(&config) {
         refuse_old_data(&config, sources, &directory)?;
     }
     if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {

@@ -30,7 +30,7 @@ use crate::Start;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::membership::admission::only_replica;
-use crate::membership::identity_file::{FILE, IdentityFile, Phase};
+use crate::membership::identity_file::{FILE, IdentityFile, Phase, StoreContent};
 use crate::membership::{joining, saved_topology};
 use crate::peers::messages::ReplacedNode;
 use crate::repair::rollback;
@@ -186,6 +186,18 @@ async fn replace(
     joining::once_there_is_room(write).await.map(drop)
 }
 
+/// Whether the cluster has admitted the node, and has not yet given it a replica. During a
+/// replacement, that begins when the old store is moved aside.
+pub fn awaits_first_replica(data_dir: &DataDir) -> bool {
+    // Opening the store reports an unreadable identity file.
+    let Ok(Some(identity_file)) = IdentityFile::read(data_dir) else { return false };
+    match identity_file.phase {
+        Phase::Replacing { .. } => !has_store(data_dir),
+        Phase::Member { replicas, .. } => replicas == StoreContent::Nothing,
+        Phase::Joining | Phase::Founding { .. } => false,
+    }
+}
+
 /// Whether the store has not been moved aside yet.
 fn has_store(data_dir: &DataDir) -> bool {
     matches!(KvStore::folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
@@ -245,7 +257,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::membership::identity_file::StoreContent;
 
     fn node(id: u64) -> NewNode {
         let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
@@ -295,6 +306,31 @@ mod tests {
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap();
         let restarted = disk.crashed_image(CrashPlan::LoseUnsynced);
         assert!(!has_store(&DataDir::on(Arc::new(restarted), "/node")));
+    }
+
+    #[test]
+    fn a_replaced_node_awaits_its_first_replica_once_its_store_is_moved_aside() {
+        let disk = SimDisk::new();
+        let data_dir = DataDir::on(Arc::new(disk.clone()), "/node");
+        let options = Options::tiny().disk(Arc::new(disk));
+        KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
+        let shards = ShardCount::new(2).unwrap();
+        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        known.apply(&Change::AddNode(node(2))).unwrap();
+        let shards = known.shards().sharding();
+        let member = |id: u64, replicas: StoreContent| IdentityFile {
+            incarnation: Incarnation(id),
+            phase: Phase::Member { cluster: ClusterId(7), node: NodeId(id), shards, replicas },
+        };
+        let old = member(1, StoreContent::Corrupt);
+        prepare(&data_dir, old, &known).unwrap();
+        assert!(!awaits_first_replica(&data_dir));
+        put_aside(&data_dir, NodeId(1), &old).unwrap();
+        assert!(awaits_first_replica(&data_dir));
+        member(3, StoreContent::Nothing).write(&data_dir).unwrap();
+        assert!(awaits_first_replica(&data_dir));
+        member(3, StoreContent::Replicas).write(&data_dir).unwrap();
+        assert!(!awaits_first_replica(&data_dir));
     }
 
     #[test]

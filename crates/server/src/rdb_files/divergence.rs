@@ -6,6 +6,7 @@
 //! | unknown files | server | store | verdict |
 //! |---|---|---|---|
 //! | none | any | any | **continue** with the store |
+//! | some | an admitted node without replicas | any | **continue**; a save keeps the files |
 //! | some | a node, or a replica | any | **refuse**: its data comes from other servers |
 //! | a load would read none of them | single | any | **refuse**: `appendonly` chooses other files |
 //! | some | single | empty, or saved at its last stop | **load** them; the store is moved aside |
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, StoreAccess};
+use aryavarth_cluster::{DataDir, awaits_first_replica};
 use aryavarth_exit::known_files::{KnownFiles, end_handover, fingerprint};
 use aryavarth_settings::{Config, Sources, Switch};
 
@@ -73,6 +75,14 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     end_handover(&config.dir)
 }
 
+/// Whether the server is a node that the others are about to fill. After a replacement, the files
+/// are those of its old store, whose list of known files was moved aside with it.
+pub(crate) fn is_new_member(config: &Config) -> bool {
+    config.cluster == Switch::Yes
+        && !config.dir.join(MARK).exists()
+        && awaits_first_replica(&DataDir::new(&config.dir))
+}
+
 /// The table of this module.
 fn decide(
     config: &Config,
@@ -81,7 +91,7 @@ fn decide(
     unknown: &[PathBuf],
 ) -> io::Result<Verdict> {
     let store = folder.display();
-    if unknown.is_empty() {
+    if unknown.is_empty() || is_new_member(config) {
         return Ok(Verdict::Continue);
     }
     if config.cluster == Switch::Yes {
@@ -139,10 +149,11 @@ pub(super) fn note_files(config: &Config) {
         let mut known = KnownFiles::read(&config.dir)?;
         // Another server may use this directory in turn, with other names for its files.
         known.forget_all_but(&files);
+        let is_copy = config.replicaof.is_some() || config.cluster == Switch::Yes;
         for file in &files {
-            if config.replicaof.is_some() && known.relation(file).is_none() {
+            if is_copy && known.relation(file).is_none() {
                 let file = file.display();
-                tracing::warn!(%file, "file not loaded: a replica gets its data from its source");
+                tracing::warn!(%file, "file not loaded: this server gets its data from another one");
             }
             known.supersede(file)?;
         }

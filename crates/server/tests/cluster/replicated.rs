@@ -378,3 +378,23 @@ fn a_script_is_killed_through_the_follower_at_which_it_began() {
         assert!(replies.contains("killed by user"), "{replies}");
     }
 }
+
+#[test]
+fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
+    let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
+    cluster.configure(2, &["--save", "3600 1"]);
+    let mut cluster = cluster.begun();
+    let (old_id, directory) = (cluster.id(2), cluster.store(2));
+    assert_eq!(cluster.stop(2), Some(0));
+    assert!(directory.join("dump.rdb").exists());
+    // The directory of a node that was killed just after it had moved its store aside.
+    let identity_file = directory.join("cluster.toml");
+    let text = std::fs::read_to_string(&identity_file).unwrap();
+    let text = text.replace("\"member\"", "\"replacing\"");
+    let text = text.replace("incarnation =", "incarnation = \"1\"\nformer_incarnation =");
+    std::fs::write(identity_file, text).unwrap();
+    std::fs::remove_dir_all(directory.join("segments")).unwrap();
+    cluster.run(2);
+    cluster.await_whole();
+    assert_ne!(cluster.id(2), old_id);
+}
