@@ -60,7 +60,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
         let names: Vec<String> = unknown.iter().map(|file| file.display().to_string()).collect();
         let files = names.join(", ");
         match decide(config, sources, &store, &unknown)? {
-            Verdict::Continue => {}
+            Verdict::Continue => explain_unused_file(config, &store),
             Verdict::Load => return earlier_store::move_aside(&config.dir),
             Verdict::Refuse(steps) => {
                 return Err(io::Error::other(format!(
@@ -73,6 +73,21 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
         }
     }
     end_handover(&config.dir)
+}
+
+/// An operator may have put back the very file that the store knows, which no start can notice.
+fn explain_unused_file(config: &Config, store: &Path) {
+    let is_single = config.cluster == Switch::No && config.replicaof.is_none();
+    let file = dump_path(config);
+    let is_only_file = || files_with_data(config).iter().eq([&file]);
+    if is_single && !is_handed_over(&config.dir) && is_only_file() {
+        tracing::info!(
+            file = %file.display(),
+            store = %store.display(),
+            "RDB file not loaded: the store may have later writes; to go back to the file, stop the \
+             server and move the store to another directory"
+        );
+    }
 }
 
 /// Whether the server is a node that the others are about to fill. After a replacement, the files

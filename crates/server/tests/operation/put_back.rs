@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aryavarth_settings::Sources;
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{TestServer, eventually};
 use redis::Commands;
 
 use super::old_data::{client, directory};
@@ -90,6 +90,18 @@ fn unsaved_writes_are_never_replaced() {
     }
     fs::remove_file(path.join("dump.rdb")).unwrap();
     assert_eq!(serve(path, &[], &[]), "a b c");
+}
+
+#[test]
+fn the_log_says_how_to_go_back_to_the_file_that_was_saved_last() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    serve(path, NO_SAVE, &["SET a 1", "SAVE", "DEL a"]);
+    let server = TestServer::new().set("dir", path.display()).start();
+    eventually("the advice", || server.log().text().contains("RDB file not loaded"));
+    server.kill();
+    fs::remove_dir_all(path.join("segments")).unwrap();
+    assert_eq!(serve(path, &[], &[]), "a");
 }
 
 #[test]
