@@ -99,8 +99,7 @@ pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -
     if chosen.until_done {
         wait(&mut link, |status| node_left(status, id)).map_err(ordered)?;
     }
-    output
-        .result(&json!({"node": id}), &format!("node {id} is drained{}", pending(chosen, context)))
+    output.result(&json!({"node": id}), &progress(id, "drained", chosen, context))
 }
 
 /// `cluster undrain`
@@ -132,7 +131,7 @@ pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output)
         })
         .map_err(ordered)?;
     }
-    let text = format!("node {id} is removed{}", pending(&arguments.chosen, context));
+    let text = progress(id, "removed", &arguments.chosen, context);
     output.result(&json!({"node": id}), &text)
 }
 
@@ -247,11 +246,11 @@ fn ordered(failure: Failure) -> Failure {
     failure.after_part("the order was committed, so the cluster carries it out")
 }
 
-fn pending(chosen: &Chosen, context: &Context) -> String {
+fn progress(id: u64, goal: &str, chosen: &Chosen, context: &Context) -> String {
     if chosen.until_done {
-        return String::new();
+        return format!("node {id} is {goal}");
     }
-    format!(" (in progress; see {})", show_status(context))
+    format!("node {id} is being {goal}; {} shows when that is done", show_status(context))
 }
 
 /// The command line that shows the status of the cluster.
