@@ -65,6 +65,7 @@ pub static EVENTS: &[Event] = &[
     event("start-on-aof", &[], volumes::start_on_aof).with(OwnKeys::Lost),
     event("lend-volume", SINGLE, volumes::lend_volume).with(OwnKeys::Lost),
     event("save", SINGLE, volumes::save).with(OwnKeys::Lost),
+    event("put-back-rdb", SINGLE, volumes::put_back_rdb),
     event("follow", &[], following::follow).with(OwnKeys::Lost),
     event("follow-replica", &[], following::follow_replica).with(OwnKeys::Lost),
     event("follow-dying-source", &[], following::follow_dying_source),

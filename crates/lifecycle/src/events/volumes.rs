@@ -1,9 +1,10 @@
-//! Events in which we start on the files of a Redis, or a Redis starts on ours.
+//! Events in which we start on RDB or append-only files, or a Redis starts on ours.
 
+use std::fs;
 use std::path::Path;
 
 use crate::client::{call, info};
-use crate::failure::{Result, eventually};
+use crate::failure::{Failure, Result, eventually, retry};
 use crate::process::Server;
 use crate::script::halves;
 use crate::site::Endpoint;
@@ -83,4 +84,22 @@ pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
     }
     let peer = world.peer_with_file(&Path::new(&world.site.dir()).join("dump.rdb"))?;
     world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
+}
+
+/// An operator undoes a mistake with an earlier copy of our `dump.rdb`.
+pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let (port, dir) = (world.site.port(), world.site.nodes[0].dir.clone());
+    // A periodic save may be running.
+    retry("SAVE", || call(port, "SAVE").map_err(Failure::transient))?;
+    let backup = fs::read(dir.join("dump.rdb"))?;
+    call(port, "SET {a}mistake 1")?;
+    world.site.stop()?;
+    fs::write(dir.join("dump.rdb"), backup)?;
+    // As in Redis, append-only files have precedence.
+    let append_only = dir.join("appendonlydir");
+    if append_only.exists() {
+        fs::remove_dir_all(append_only)?;
+    }
+    world.site.start()
 }
