@@ -224,6 +224,8 @@ impl Copy<'_, '_> {
         self.note_indexes(link)?;
         let (begun, mut functions) = (now(), None);
         loop {
+            // A slow round alone is no sign that clients still write.
+            let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
             self.copy_functions(link, &mut functions)?;
             self.filler.submit()?;
             self.filler.await_commits()?;
@@ -232,7 +234,7 @@ impl Copy<'_, '_> {
             if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {
                 return Ok(());
             }
-            if begun.elapsed() > FOLLOW_TIMEOUT {
+            if is_last {
                 return Err(still_written(link.name()));
             }
         }

@@ -1,22 +1,23 @@
 //! `import --from` while clients write to the source, which is a server of ours.
 
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
-use aryavarth_testkit::{Reply, TestServer, free_port};
+use aryavarth_testkit::{Connection, Reply, TestServer, free_port};
+use parking_lot::Mutex;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
 use crate::Place;
 
 /// Number of keys before the copy.
-const KEYS: usize = 40_000;
+const KEYS: usize = 20_000;
 
 struct Source {
     place: Place,
     server: TestServer,
-    url: String,
+    address: String,
 }
 
 impl Source {
@@ -27,30 +28,68 @@ impl Source {
         place.text(&["--durability", "os", "import", "keys.tsv"]);
         let port = free_port("127.0.0.1");
         let server = place.serve_on(port, &["--durability", "os"]);
-        Source { place, server, url: format!("redis://127.0.0.1:{port}") }
+        Source { place, server, address: format!("127.0.0.1:{port}") }
     }
 
-    /// Writes until `stop` is set: new values, removals, other types, other databases.
-    fn write(&self, stop: &Arc<AtomicBool>) -> JoinHandle<usize> {
-        let mut connection = self.server.client();
-        let stop = Arc::clone(stop);
+    /// The address of a proxy to the server. A client writes during each request that passes it,
+    /// from the first `SCAN` until the copy has begun so many rounds of changes.
+    fn with_writes(&self, rounds: usize) -> String {
+        let writer = Writer { connection: self.server.client(), writes: 0, rounds };
+        let (writer, address) = (Arc::new(Mutex::new(writer)), self.address.clone());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let proxy = listener.local_addr().unwrap().to_string();
         std::thread::spawn(move || {
-            let mut number = 0;
-            while !stop.load(Ordering::Relaxed) {
-                number += 1;
-                let key = format!("key:{}", number * 7919 % KEYS);
-                let (key, other) = (key.as_bytes(), format!("new:{number}"));
-                let words: Vec<&[u8]> = match number % 5 {
-                    0 => vec![b"DEL", key],
-                    1 => vec![b"SET", key, b"changed"],
-                    2 => vec![b"RPUSH", other.as_bytes(), b"a", b"b"],
-                    3 => vec![b"COPY", key, other.as_bytes(), b"DB", b"3"],
-                    _ => vec![b"APPEND", key, b"+"],
-                };
-                connection.call(&words);
+            for client in listener.incoming() {
+                let (server, writer) = (TcpStream::connect(&address).unwrap(), Arc::clone(&writer));
+                std::thread::spawn(move || forward(&client.unwrap(), &server, &writer));
             }
-            number
-        })
+        });
+        proxy
+    }
+}
+
+fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer>) {
+    client.set_nodelay(true).unwrap();
+    server.set_nodelay(true).unwrap();
+    let (mut replies, mut receiver) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+    std::thread::spawn(move || std::io::copy(&mut replies, &mut receiver));
+    let mut buffer = vec![0; 64 << 10];
+    while let Ok(length @ 1..) = client.read(&mut buffer) {
+        // The next request, on any connection, waits until the writes are acknowledged.
+        let mut writer = writer.lock();
+        server.write_all(&buffer[..length]).unwrap();
+        writer.write_during(&String::from_utf8_lossy(&buffer[..length]));
+    }
+    let _ = server.shutdown(Shutdown::Both);
+}
+
+struct Writer {
+    connection: Connection,
+    writes: usize,
+    /// The rounds that are left. Each begins with `FUNCTION DUMP`.
+    rounds: usize,
+}
+
+impl Writer {
+    /// Writes new values, removals, other types, other databases.
+    fn write_during(&mut self, request: &str) {
+        if self.rounds == 0 || (self.writes == 0 && !request.contains("SCAN")) {
+            return;
+        }
+        self.rounds -= usize::from(request.contains("FUNCTION"));
+        for _ in 0..10 {
+            self.writes += 1;
+            let key = format!("key:{}", self.writes * 7919 % KEYS);
+            let (key, other) = (key.as_bytes(), format!("new:{}", self.writes));
+            let words: Vec<&[u8]> = match self.writes % 5 {
+                0 => vec![b"DEL", key],
+                1 => vec![b"SET", key, b"changed"],
+                2 => vec![b"RPUSH", other.as_bytes(), b"a", b"b"],
+                3 => vec![b"COPY", key, other.as_bytes(), b"DB", b"3"],
+                _ => vec![b"APPEND", key, b"+"],
+            };
+            self.connection.call(&words);
+        }
     }
 }
 
@@ -61,32 +100,15 @@ fn exported(place: &Place) -> Vec<String> {
     lines
 }
 
-/// Copies while a client writes for two seconds. `None` if the copy ended before the client: it then
-/// took a stall of the client for the end of its writes.
-fn copy_during_writes(source: &Source) -> Option<Place> {
-    let (target, stop) = (Place::new(), Arc::new(AtomicBool::new(false)));
-    let writer = source.write(&stop);
-    let mut import = target.aryavarth(&["--durability", "os", "import", "--from", &source.url]);
-    let import = std::thread::spawn(move || import.assert());
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    let has_ended_early = import.is_finished();
-    stop.store(true, Ordering::Relaxed);
-    writer.join().unwrap();
-    let import = import.join().unwrap();
-    if has_ended_early || import.get_output().status.code() == Some(7) {
-        return None;
-    }
-    import.success().stdout(contains("changes made meanwhile")).stderr("");
-    Some(target)
-}
-
 #[test]
 fn writes_during_a_copy_are_copied() {
     let source = Source::start();
     let mut connection = source.server.client();
     let code = b"#!lua name=one\nredis.register_function('one', function() return 1 end)";
     connection.call(&[b"FUNCTION", b"LOAD", code]);
-    let target = (0..3).find_map(|_| copy_during_writes(&source)).expect("no copy is complete");
+    let (target, url) = (Place::new(), format!("redis://{}", source.with_writes(2)));
+    let said = target.text(&["--durability", "os", "import", "--from", &url]);
+    assert!(said.contains("changes made meanwhile"), "{said}");
     assert_eq!(source.server.terminate(), Some(0));
     let (theirs, ours) = (exported(&source.place), exported(&target));
     assert!(theirs == ours, "{} and {} records", theirs.len(), ours.len());
@@ -99,12 +121,9 @@ fn writes_during_a_copy_are_copied() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_copy_fails_if_clients_do_not_stop() {
     let (source, target) = (Source::start(), Place::new());
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers = [source.write(&stop), source.write(&stop)];
-    let failed = target.run(&["--durability", "os", "import", "--from", &source.url]).code(7);
+    let url = format!("redis://{}", source.with_writes(usize::MAX));
+    let failed = target.run(&["--durability", "os", "import", "--from", &url]).code(7);
     failed.stderr(contains("still write to").and(contains("stop the clients")));
-    stop.store(true, Ordering::Relaxed);
-    writers.into_iter().for_each(|writer| assert!(writer.join().unwrap() > 0));
 }
 
 #[test]
@@ -117,16 +136,11 @@ fn a_source_that_hides_its_changes_is_compared() {
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         assert_eq!(connection.call(&words), Reply::Simple("OK".to_owned()));
     };
-    let url = source.url.replace("redis://", "redis://ann:secret@");
-    let import = |code: i32| target.run(&["import", "--from", &url]).code(code);
+    let import =
+        |address: &str| target.run(&["import", "--from", &format!("redis://ann:secret@{address}")]);
     permit("+@all -client|tracking");
-    import(0);
-    let stop = Arc::new(AtomicBool::new(false));
-    let writer = source.write(&stop);
-    import(7).stderr(contains("does not report which keys"));
-    stop.store(true, Ordering::Relaxed);
-    writer.join().unwrap();
+    import(&source.address).success();
+    import(&source.with_writes(1)).code(7).stderr(contains("does not report which keys"));
     permit("+@read +select +ping");
-    let url = format!("{url}/0");
-    target.run(&["import", "--from", &url]).code(14).stderr(contains("CLIENT TRACKING"));
+    import(&format!("{}/0", source.address)).code(14).stderr(contains("CLIENT TRACKING"));
 }
