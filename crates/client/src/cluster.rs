@@ -13,7 +13,7 @@ use crate::address::NodeAddress;
 
 /// Maximum number of redirections for a command.
 const MAX_REDIRECTIONS: usize = 5;
-/// Timeout for the election of a new leader.
+/// Default timeout for the election of a new leader.
 const REPLACED_WITHIN: Duration = Duration::from_secs(10);
 /// Delay between two attempts. Some nodes may not know a new leader yet.
 pub const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -52,20 +52,34 @@ pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
 }
 
 /// Limits the time for attempts to reach a leader.
-pub struct LeaderWait(Instant);
+pub struct LeaderWait {
+    timeout: Duration,
+    /// When the first attempt failed.
+    since: Option<Instant>,
+}
 
 impl Default for LeaderWait {
-    #[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
     fn default() -> LeaderWait {
-        LeaderWait(Instant::now())
+        LeaderWait::new(REPLACED_WITHIN)
     }
 }
 
 impl LeaderWait {
+    pub fn new(timeout: Duration) -> LeaderWait {
+        LeaderWait { timeout, since: None }
+    }
+
+    /// Records progress, so that the next failure gets the whole timeout.
+    pub fn reset(&mut self) {
+        self.since = None;
+    }
+
     /// Waits before the next attempt. Returns false after the timeout.
-    pub fn again(&self) -> bool {
+    #[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
+    pub fn again(&mut self) -> bool {
+        let since = *self.since.get_or_insert_with(Instant::now);
         std::thread::sleep(RETRY_DELAY);
-        self.0.elapsed() < REPLACED_WITHIN
+        since.elapsed() < self.timeout
     }
 }
 
@@ -77,6 +91,11 @@ pub struct Moves {
 }
 
 impl Moves {
+    /// Waits up to `timeout` for a new leader.
+    pub fn new(timeout: Duration) -> Moves {
+        Moves { followed: 0, wait: LeaderWait::new(timeout) }
+    }
+
     /// The node to which this error redirects. `None` if it is another error, or after too many
     /// redirections, as when two nodes redirect to each other.
     pub fn next(&mut self, error: &ErrorReply) -> Option<NodeAddress> {

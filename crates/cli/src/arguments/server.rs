@@ -69,7 +69,7 @@ pub struct Server {
     )]
     pub tls_key: Option<PathBuf>,
 
-    /// Timeout for each answer of the server
+    /// Timeout for each answer of the server, and for a failover
     #[arg(
         long,
         global = true,

@@ -39,7 +39,9 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
 use crate::output::{Output, Style};
-use crate::remote::{ClusterIngest, Endpoint, RemoteIngest, RemoteStore, warn_of_password};
+use crate::remote::{
+    ClusterIngest, Endpoint, RemoteIngest, RemoteStore, across_failovers, warn_of_password,
+};
 use crate::store::{
     Directory, Ingest, Store, interrupt_changes, is_of_cluster, refuse_half_replaced,
 };
@@ -190,7 +192,7 @@ impl Context {
 /// Opens a server, or all nodes of its cluster, for many writes.
 fn fill_server(endpoint: &Endpoint) -> Result<Ingest> {
     let mut link = endpoint.connect()?;
-    Ok(match ClusterIngest::of(&mut link)? {
+    Ok(match across_failovers(&mut link, |link, _| ClusterIngest::of(link))? {
         Some(cluster) => Ingest::Cluster(Box::new(cluster)),
         None => Ingest::Server(Box::new(RemoteIngest::begin(link)?)),
     })

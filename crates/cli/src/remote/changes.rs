@@ -52,7 +52,7 @@ enum Means {
 impl Changes {
     /// Watches the server behind `link`, or the nodes of its cluster, from now on.
     pub fn watch(link: &mut Link) -> Result<Changes> {
-        let leaders = Leaders::of(link)?;
+        let leaders = Leaders::wait_for(link)?;
         let links = match &leaders {
             None => vec![link.again()?],
             Some(leaders) => {

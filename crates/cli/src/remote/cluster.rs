@@ -1,9 +1,11 @@
 //! The leaders of a cluster's shards.
 
-use aryavarth_client::{LeaderWait, NodeAddress, SlotRange};
+use aryavarth_client::{Info, LeaderWait, NodeAddress, SlotRange};
 use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::Slot;
 
+use super::endpoint::Endpoint;
+use super::kind::ServerKind;
 use super::link::{Effect, Link};
 use super::replies::refusal;
 use crate::exit::Exit;
@@ -54,6 +56,11 @@ impl Leaders {
         }
     }
 
+    /// As [`of`](Leaders::of), but waits until all slots have a leader that can be reached.
+    pub fn wait_for(link: &mut Link) -> Result<Option<Leaders>> {
+        across_failovers(link, |link, _| reachable(link))
+    }
+
     fn index_of(&mut self, place: NodeAddress) -> usize {
         let known = self.places.iter().position(|known| *known == place);
         known.unwrap_or_else(|| {
@@ -93,21 +100,58 @@ fn is_of_cluster(link: &mut Link) -> Result<bool> {
     Ok(fields.chunks_exact(2).any(|field| bulk(&field[0], "mode") && bulk(&field[1], "cluster")))
 }
 
-/// The leaders of all slots. Waits until all of them can be reached, as a failed leader is
-/// replaced. `None` if the server does not belong to a cluster.
+/// The leaders of all slots. Fails if one of them cannot be reached.
 fn reachable(link: &mut Link) -> Result<Option<Leaders>> {
-    let wait = LeaderWait::default();
-    loop {
-        let found = Leaders::of(link).and_then(|leaders| {
-            let mut places = leaders.iter().flat_map(Leaders::places);
-            places.try_for_each(|place| link.beside(place).map(drop))?;
-            Ok(leaders)
-        });
-        match found {
-            Err(failure) if failure.is(Exit::Unreachable) && !link.is_closed() && wait.again() => {}
-            found => return found,
+    let leaders = Leaders::of(link)?;
+    for place in leaders.iter().flat_map(Leaders::places) {
+        link.beside(place)?;
+    }
+    Ok(leaders)
+}
+
+/// The nodes to connect to after a failover. Empty for a standalone server.
+fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
+    let slots = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
+    if !matches!(slots, Value::Array(_)) {
+        // A replicated server has no slots.
+        let info = Info::from_reply(&link.try_ask(&cmd("INFO").arg("server"), Effect::Reads)?);
+        if info.as_ref().map(ServerKind::from_info) != Some(ServerKind::Cluster) {
+            return Ok(Vec::new());
         }
     }
+    let named = SlotRange::all(&slots).flat_map(|it| it.replicas.into_iter().chain([it.leader]));
+    let mut nodes = vec![link.place()];
+    for place in named.chain(link.endpoint().others.iter().cloned()) {
+        let place = link.place_of(&place);
+        if !nodes.contains(&place) {
+            nodes.push(place);
+        }
+    }
+    Ok(nodes)
+}
+
+/// Runs `read`. In a cluster, repeats it while it fails with [`Exit::Unreachable`], up to the
+/// timeout of the endpoint. A long `read` resets that timeout when it makes progress.
+pub fn across_failovers<T>(
+    link: &mut Link,
+    mut read: impl FnMut(&mut Link, &mut LeaderWait) -> Result<T>,
+) -> Result<T> {
+    let mut nodes = known_nodes(link)?;
+    let mut wait = LeaderWait::new(link.endpoint().timeout);
+    let mut outcome = read(link, &mut wait);
+    while outcome.as_ref().is_err_and(|failure| failure.is(Exit::Unreachable))
+        && !nodes.is_empty()
+        && wait.again()
+    {
+        // The old connection may have unread replies, and its node may be cut off from the others.
+        nodes.rotate_left(1);
+        let endpoint = Endpoint { others: nodes[1..].to_vec(), ..link.endpoint().at(&nodes[0]) };
+        outcome = endpoint.connect().and_then(|new| {
+            *link = new;
+            read(link, &mut wait)
+        });
+    }
+    outcome
 }
 
 /// Calls `visit` for each node that leads shards, or once for a standalone server. Fails with
@@ -117,14 +161,20 @@ pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>
     let Some(leaders) = reachable(link)? else { return visit(link).map(drop) };
     for place in leaders.places() {
         link.go_to(place)?;
+        confirm(link, &leaders)?;
         if visit(link)? == Flow::Stop {
             return Ok(());
         }
-        // Only this node knows for sure which shards it has shown.
-        if !Leaders::of(link)?.is_some_and(|now| now.agrees_with(&leaders)) {
-            let text = "leaders have changed meanwhile, so keys may be missing: try again";
-            return Err(Failure::new(Exit::Unreachable, text.to_owned()));
-        }
+        confirm(link, &leaders)?;
     }
     Ok(())
+}
+
+/// Fails if a node knows other leaders. Only the node itself knows for sure which shards it shows.
+fn confirm(link: &mut Link, leaders: &Leaders) -> Result<()> {
+    if Leaders::of(link)?.is_some_and(|now| now.agrees_with(leaders)) {
+        return Ok(());
+    }
+    let text = "leaders have changed meanwhile, so keys may be missing: try again";
+    Err(Failure::new(Exit::Unreachable, text))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::cluster::at_each;
+use super::cluster::{across_failovers, at_each};
 use super::link::Link;
 use crate::failure::Result;
 use crate::store::Flow;
@@ -10,9 +10,11 @@ use crate::store::Flow;
 /// The databases that have keys, of all nodes of a cluster.
 pub fn databases(link: &mut Link) -> Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
-    at_each(link, |link| {
-        found.extend(link.info("keyspace")?.databases().map(|(number, _)| number));
-        Ok(Flow::Continue)
+    across_failovers(link, |link, _| {
+        at_each(link, |link| {
+            found.extend(link.info("keyspace")?.databases().map(|(number, _)| number));
+            Ok(Flow::Continue)
+        })
     })?;
     Ok(found)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_client::{
-    Connection, ConnectionError, Info, Login, Moves, NodeAddress, Stream, moved_to,
+    Connection, ConnectionError, Info, LeaderWait, Login, Moves, NodeAddress, Stream, moved_to,
 };
 use aryavarth_resp::{Command, ErrorReply, Value, cmd};
 
@@ -85,7 +85,7 @@ impl Link {
         &self.endpoint
     }
 
-    fn place(&self) -> NodeAddress {
+    pub(super) fn place(&self) -> NodeAddress {
         let address = &self.endpoint.address;
         NodeAddress { host: address.host.clone(), port: address.port }
     }
@@ -218,19 +218,23 @@ impl Link {
         let _ = self.connection.get_ref().set_read_timeout(timeout);
     }
 
-    /// Sends a command and returns its reply. Follows redirections to other nodes. An error reply
-    /// becomes a failure.
+    /// Sends a command and returns its reply. Follows redirections to other nodes, and waits for an
+    /// election. An error reply becomes a failure.
     pub fn ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        match self.ask_leader(command, effect)? {
-            Value::Error(error) => Err(refusal(&error, &self.endpoint)),
-            value => Ok(value),
+        let mut wait = LeaderWait::new(self.endpoint.timeout);
+        loop {
+            match self.ask_leader(command, effect)? {
+                Value::Error(error) if lacks_leader(&error) && wait.again() => {}
+                Value::Error(error) => return Err(refusal(&error, &self.endpoint)),
+                value => return Ok(value),
+            }
         }
     }
 
     /// Sends a command and returns its reply, which may be an error reply. Follows redirections to
     /// other nodes.
     pub fn ask_leader(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        let mut moves = Moves::default();
+        let mut moves = Moves::new(self.endpoint.timeout);
         loop {
             match self.try_ask(command, effect)? {
                 Value::Error(error) if moved_to(&error).is_some() => {
@@ -302,7 +306,7 @@ impl Link {
             command.pack_into(&mut packed);
         }
         cmd("EXEC").pack_into(&mut packed);
-        let mut moves = Moves::default();
+        let mut moves = Moves::new(self.endpoint.timeout);
         loop {
             // Sent alone: if the server refuses `MULTI`, the commands would run without a
             // transaction.
@@ -316,6 +320,7 @@ impl Link {
                     });
                     return refused.map_or(Ok(replies), Err);
                 }
+                Err(aborted) if lacks_leader(&aborted.error) && moves.missed() => {}
                 Err(aborted) => self.follow(&aborted.error, &mut moves)?,
             }
         }
@@ -358,4 +363,9 @@ impl Link {
     pub fn lost(&self, broken: &ConnectionError, effect: Effect) -> Failure {
         self.endpoint.dialect.lost(self, broken, effect)
     }
+}
+
+/// Whether a command was not executed because its shard has no leader.
+fn lacks_leader(error: &ErrorReply) -> bool {
+    error.code() == "CLUSTERDOWN" && error.details().is_some_and(|it| it.starts_with("No leader"))
 }

@@ -28,7 +28,7 @@ mod spread;
 mod store;
 
 pub use changes::Changes;
-pub use cluster::{Leaders, at_each};
+pub use cluster::{Leaders, across_failovers, at_each};
 pub use databases::databases;
 pub use dialect::Dialect;
 pub use endpoint::{Endpoint, OnClose, Protocol, warn_of_password};

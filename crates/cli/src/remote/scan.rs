@@ -94,6 +94,10 @@ impl Seen {
         self.digests.insert(self.digest(key))
     }
 
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.digests.contains(&self.digest(key))
+    }
+
     /// Removes a key. Returns whether it was returned before.
     pub fn forget(&mut self, key: &[u8]) -> bool {
         self.digests.remove(&self.digest(key))

@@ -6,7 +6,7 @@ use aryavarth_client::SearchIndex;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Slot;
 
-use super::cluster::{Leaders, at_each};
+use super::cluster::{Leaders, across_failovers, at_each};
 use super::databases::databases;
 use super::link::{Effect, Link};
 use super::records::{Item, visit_records};
@@ -56,13 +56,16 @@ impl RemoteStore {
 
     /// The libraries of functions, as `FUNCTION DUMP` returns them. `None` before Redis 7, which has no functions.
     pub fn functions(&mut self) -> Result<Option<Vec<u8>>> {
-        match self.link.try_ask(&cmd("FUNCTION").arg("DUMP"), Effect::Reads)? {
-            Value::Error(error) if error.code() == "NOPERM" => {
-                Err(refusal(&error, self.link.endpoint()))
+        across_failovers(&mut self.link, |link, _| {
+            match link.try_ask(&cmd("FUNCTION").arg("DUMP"), Effect::Reads)? {
+                Value::Error(error) => {
+                    let failure = refusal(&error, link.endpoint());
+                    let may_exist = error.code() == "NOPERM" || failure.is(Exit::Unreachable);
+                    if may_exist { Err(failure) } else { Ok(None) }
+                }
+                reply => bytes("FUNCTION DUMP", reply, link.name()),
             }
-            Value::Error(_) => Ok(None),
-            reply => bytes("FUNCTION DUMP", reply, self.link.name()),
-        }
+        })
     }
 
     fn times(&mut self) -> Result<Times> {
@@ -127,7 +130,7 @@ impl RemoteStore {
             let reply = self.link.ask(&cmd("DEL").arg(key), Effect::Writes)?;
             return Ok(vec![integer("DEL", &reply, self.link.name())? > 0]);
         }
-        if keys.is_empty() || Leaders::of(&mut self.link)?.is_none() {
+        if keys.is_empty() || Leaders::wait_for(&mut self.link)?.is_none() {
             return self.remove_together(keys);
         }
         let mut slots: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
@@ -159,15 +162,17 @@ impl RemoteStore {
 
     /// The number of keys, or of those that begin with `prefix`.
     pub fn count(&mut self, prefix: Option<&[u8]>) -> Result<u64> {
-        let (mut count, mut seen) = (0, Seen::new());
-        at_each(&mut self.link, |link| {
-            count += match prefix {
-                Some(prefix) => count_prefix(link, prefix, &mut seen)?,
-                None => size(link)?,
-            };
-            Ok(Flow::Continue)
-        })?;
-        Ok(count)
+        across_failovers(&mut self.link, |link, _| {
+            let (mut count, mut seen) = (0, Seen::new());
+            at_each(link, |link| {
+                count += match prefix {
+                    Some(prefix) => count_prefix(link, prefix, &mut seen)?,
+                    None => size(link)?,
+                };
+                Ok(Flow::Continue)
+            })?;
+            Ok(count)
+        })
     }
 
     /// The text of `INFO`: sections of `name:value` lines.
@@ -186,27 +191,17 @@ impl RemoteStore {
     ) -> Result<u64> {
         let times = if query.detail.has_expiry() { Some(self.times()?) } else { None };
         let (mut left_out, mut seen) = (0, Seen::new());
-        at_each(&mut self.link, |link| {
-            let mut pages = Pages::of(Selection::of_prefix(query.prefix));
-            while let Some(mut keys) = pages.next(link)? {
-                keys.retain(|key| seen.is_new(key));
-                let flow = if query.detail.has_values() {
-                    visit_records(link, keys, times, &mut |item| match item {
-                        Item::Record(record) => each(record),
-                        Item::Unreadable { .. } => {
-                            left_out += 1;
-                            Ok(Flow::Continue)
-                        }
-                        Item::Vanished(_) => Ok(Flow::Continue),
-                    })?
-                } else {
-                    list_keys(link, keys, times, each)?
-                };
-                if flow == Flow::Stop {
-                    return Ok(Flow::Stop);
-                }
-            }
-            Ok(Flow::Continue)
+        across_failovers(&mut self.link, |link, wait| {
+            at_each(link, |link| {
+                list_node(link, query, times, &mut seen, &mut |item| {
+                    wait.reset();
+                    let Item::Record(record) = item else {
+                        left_out += 1;
+                        return Ok(Flow::Continue);
+                    };
+                    each(record)
+                })
+            })
         })?;
         Ok(left_out)
     }
@@ -223,6 +218,37 @@ fn count_prefix(link: &mut Link, prefix: &[u8], seen: &mut Seen) -> Result<u64> 
         count += keys.iter().filter(|key| seen.is_new(key)).count() as u64;
     }
     Ok(count)
+}
+
+/// Calls `each` for the keys of one node that exist and are not in `seen`. A key enters `seen` only
+/// then, so the next scan reads those that a failover has interrupted.
+fn list_node(
+    link: &mut Link,
+    query: &Query<'_>,
+    times: Option<Times>,
+    seen: &mut Seen,
+    each: &mut dyn FnMut(Item) -> Result<Flow>,
+) -> Result<Flow> {
+    let mut pages = Pages::of(Selection::of_prefix(query.prefix));
+    while let Some(mut keys) = pages.next(link)? {
+        keys.retain(|key| !seen.contains(key));
+        let mut visit = |item: Item| {
+            let is_new = match &item {
+                Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => seen.is_new(key),
+                Item::Vanished(_) => false,
+            };
+            if is_new { each(item) } else { Ok(Flow::Continue) }
+        };
+        let flow = if query.detail.has_values() {
+            visit_records(link, keys, times, &mut visit)?
+        } else {
+            list_keys(link, keys, times, &mut |record| visit(Item::Record(record)))?
+        };
+        if flow == Flow::Stop {
+            return Ok(Flow::Stop);
+        }
+    }
+    Ok(Flow::Continue)
 }
 
 fn list_keys(

@@ -52,10 +52,9 @@ fn errors_of_the_server_have_the_same_form() {
 
 #[test]
 fn a_missing_server_is_reported_with_how_to_get_it() {
-    // On the file system of the program, so that a link to it will do.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("aryavarth");
-    fs::hard_link(crate::program(), &program).unwrap();
+    crate::copy_program(&program);
     let run = |arguments: &[&str]| {
         let output = Command::new(&program).args(arguments).env("PATH", directory.path()).output();
         let output = output.unwrap();

@@ -20,6 +20,8 @@ pub enum Fault {
     IsSilent,
     /// The reply is this error.
     Refuses(&'static str),
+    /// The reply is this error, and then the fault is over.
+    RefusesOnce(&'static str),
     /// After the reply somebody else writes this value to the key, which expires then.
     Overwrites(&'static str, i64),
 }
@@ -45,6 +47,8 @@ struct State {
     longest_value: Option<usize>,
     /// More lines of `INFO`.
     info: &'static str,
+    /// The reply to `CLUSTER SLOTS`. Empty for a standalone server.
+    slots: String,
     faults: Vec<(&'static str, usize, Fault)>,
     asked: Vec<String>,
 }
@@ -106,6 +110,12 @@ impl Fake {
     /// Adds lines to the reply to `INFO`.
     pub fn describe(&self, info: &'static str) {
         self.state.lock().info = info;
+    }
+
+    /// Becomes the leader of a cluster with one shard.
+    pub fn lead(&self, replica: &Fake) {
+        let nodes = [self, replica].map(|it| format!("*2\r\n$9\r\n127.0.0.1\r\n:{}\r\n", it.port));
+        self.state.lock().slots = format!("*1\r\n*4\r\n:0\r\n:16383\r\n{}", nodes.concat());
     }
 
     /// Fails from the `after`-th time on that `command` comes.
@@ -174,7 +184,7 @@ impl Fake {
             let reply = match self.fault(&name) {
                 Some(Fault::HangsUp) => return,
                 Some(Fault::IsSilent) => continue,
-                Some(Fault::Refuses(error)) => {
+                Some(Fault::Refuses(error) | Fault::RefusesOnce(error)) => {
                     broken = true;
                     format!("-{error}\r\n").into_bytes()
                 }
@@ -229,6 +239,9 @@ impl Fake {
         state.asked.push(name.to_owned());
         let fault = state.faults.iter_mut().find(|(command, ..)| *command == name)?;
         if fault.1 == 0 {
+            if matches!(fault.2, Fault::RefusesOnce(_)) {
+                fault.1 = usize::MAX;
+            }
             return Some(fault.2.clone());
         }
         fault.1 -= 1;
@@ -246,6 +259,7 @@ impl Fake {
                 state.select(String::from_utf8_lossy(&key).parse().unwrap());
                 b"+OK\r\n".to_vec()
             }
+            "CLUSTER" if !state.slots.is_empty() => state.slots.clone().into_bytes(),
             "CLIENT" => b"+OK\r\n".to_vec(),
             "INFO" => {
                 let (info, databases) = (state.info, state.databases());

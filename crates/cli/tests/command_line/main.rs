@@ -5,6 +5,7 @@
 mod backups;
 mod crash;
 mod exits;
+mod failover;
 mod fake;
 mod following;
 mod hostile_server;
@@ -117,6 +118,11 @@ fn aryavarth() -> Command {
 fn program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| aryavarth_testkit::program("aryavarth"));
     &PROGRAM
+}
+
+/// Uses `cp`: Linux refuses to execute a file that a child of this process has open for writing.
+fn copy_program(to: &Path) {
+    Command::new("cp").arg(program()).arg(to).assert().success();
 }
 
 /// The JSON error on standard error.

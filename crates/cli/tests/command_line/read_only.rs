@@ -23,11 +23,10 @@ fn command(place: &Place) -> Command {
     if !rustix::process::geteuid().is_root() {
         return Command::new(crate::program());
     }
-    // Other users may lack permission for the build directory. `cp` makes the copy: Linux refuses
-    // to execute a file that this process still has open for writing.
+    // Other users may lack permission for the build directory.
     let copy = place.path("aryavarth");
     if !copy.exists() {
-        assert!(Command::new("cp").arg(crate::program()).arg(&copy).status().unwrap().success());
+        crate::copy_program(&copy);
     }
     let mut command = Command::new(copy);
     command.uid(NOBODY).gid(NOBODY);

@@ -222,12 +222,12 @@ fn a_node_that_is_silent_does_not_keep_the_next_one_from_being_asked() {
     // As a process that was stopped: the system accepts connections for it.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = frozen.local_addr().unwrap().to_string();
-    let begun = std::time::Instant::now();
     let mut command = crate::aryavarth();
+    // The test would kill the program long before this timeout.
+    command.args(["--wait", "1h"]);
     let output = command.args(["--addr", &format!("{silent},{}", remote.address), "get", "k"]);
     let warning = format!("{silent} does not answer: using {}", remote.address);
     output.assert().success().stdout("v\n").stderr(contains(warning));
-    assert!(begun.elapsed() < std::time::Duration::from_secs(10), "{:?}", begun.elapsed());
 }
 
 #[test]
