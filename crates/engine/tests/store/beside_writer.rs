@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use aryavarth::{Durability, Error, KvStore, Maintenance, Options, StoreAccess, W
 
 /// Number of keys that the writer sets in turn.
 const KEYS: u64 = 50;
+/// Batches that the writer may be ahead. A slow reader gives up if the files never stop changing.
+const MAX_LEAD: u64 = 10_000;
 
 /// Sets a flag when it is dropped, so that a failed assertion stops the other thread.
 struct Stop<'a>(&'a AtomicBool);
@@ -22,7 +24,7 @@ impl Drop for Stop<'_> {
 }
 
 /// Each batch has the same number at its beginning and its end.
-fn write_until(stopped: &AtomicBool, store: &KvStore) {
+fn write_until(stopped: &AtomicBool, read: &AtomicU64, store: &KvStore) {
     let mut batch = WriteBatch::new();
     for number in 1_u64.. {
         batch.clear();
@@ -38,6 +40,9 @@ fn write_until(stopped: &AtomicBool, store: &KvStore) {
         if number % 100 == 0 {
             thread::sleep(Duration::from_millis(1));
         }
+        while number > read.load(Ordering::Relaxed) + MAX_LEAD && !stopped.load(Ordering::Relaxed) {
+            thread::sleep(Duration::from_millis(1));
+        }
         if stopped.load(Ordering::Relaxed) {
             return;
         }
@@ -50,12 +55,11 @@ fn a_snapshot_is_a_state_that_the_store_had() {
     let options = Options::default().segment_size(1 << 20).durability(Durability::Os);
     let options = options.maintenance(Maintenance::Manual);
     let store = KvStore::open_with(directory.path(), options).unwrap();
-    let stopped = AtomicBool::new(false);
+    let (stopped, read) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
-        scope.spawn(|| write_until(&stopped, &store));
+        scope.spawn(|| write_until(&stopped, &read, &store));
         let _stop = Stop(&stopped);
         aryavarth_testkit::eventually("the writer has begun", || !store.is_empty());
-        let mut newest = 0;
         for _ in 0..100 {
             let snapshot = KvStore::open_with(directory.path(), Options::default().snapshot());
             let snapshot = snapshot.unwrap();
@@ -65,15 +69,15 @@ fn a_snapshot_is_a_state_that_the_store_had() {
             };
             let seen = number("first");
             assert_eq!(seen, number("last"), "part of a batch");
+            let newest = read.swap(seen, Ordering::Relaxed);
             assert!(seen >= newest, "{seen} after {newest}");
-            newest = seen;
             let keys = if seen == 0 { 0 } else { 2 + seen.min(KEYS) };
             assert_eq!(snapshot.len(), keys);
             assert_eq!(snapshot.iter().filter(|entry| entry.is_ok()).count() as u64, keys);
             thread::sleep(Duration::from_millis(1));
             assert_eq!(number("last"), seen, "a snapshot never changes");
         }
-        assert!(newest > 0);
+        assert!(read.load(Ordering::Relaxed) > 0);
     });
 }
 

@@ -323,6 +323,8 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
         assert_eq!(reader.join().unwrap().unwrap(), None);
     });
     assert!(runs.into_inner() <= 2);
+    // A late reader commits nothing. After this quick sync, closing does not wait for the clock.
+    store.set("last", "").unwrap();
 }
 
 #[test]

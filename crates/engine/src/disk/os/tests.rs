@@ -450,8 +450,8 @@ fn the_machine_has_space_clocks_and_chance() {
 #[cfg(target_os = "linux")]
 #[test]
 fn direct_reads_return_the_bytes_of_any_range() {
-    // The folder for temporary files may be in memory, where there are no direct reads.
-    let folder = Folder { directory: tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap() };
+    // `/tmp` may be in memory, where there are no direct reads.
+    let folder = Folder { directory: tempfile::tempdir_in("/var/tmp").unwrap() };
     let length = PAGE + 100;
     let read = |file: &dyn DiskFile, ranges: &[(usize, usize)]| {
         let read = |&(offset, length)| DirectRead { file, offset: offset as u64, length };

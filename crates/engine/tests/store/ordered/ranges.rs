@@ -248,17 +248,16 @@ fn a_stretch_is_read_at_one_moment() {
     let accounts = ordered(&store);
     let money = |entry: Entry| u64::from_le_bytes(entry.value.try_into().unwrap());
     (0..ACCOUNTS).for_each(|at| accounts.set(key(at), 100_u64.to_le_bytes()).unwrap());
-    let is_over = AtomicBool::new(false);
+    let (is_over, has_read) = (AtomicBool::new(false), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            let mut looks = 0;
             while !is_over.load(Ordering::Relaxed) {
                 let sum: u64 = accounts.range(..).map(|entry| money(entry.unwrap())).sum();
                 assert_eq!(sum, ACCOUNTS as u64 * 100);
-                looks += 1;
+                has_read.store(true, Ordering::Relaxed);
             }
-            looks
         });
+        aryavarth_testkit::eventually("the reader begins", || has_read.load(Ordering::Relaxed));
         for round in 0..5000 {
             let (from, to) = (round * 7 % ACCOUNTS, round * 5 % ACCOUNTS);
             let [have, other] =
@@ -271,6 +270,6 @@ fn a_stretch_is_read_at_one_moment() {
             accounts.write(&batch).unwrap();
         }
         is_over.store(true, Ordering::Relaxed);
-        assert!(reader.join().unwrap() > 0);
+        reader.join().unwrap();
     });
 }

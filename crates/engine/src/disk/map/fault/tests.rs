@@ -176,10 +176,11 @@ fn a_range_read_during_a_change_is_not_taken_for_one() {
                 SLOT.set(1_000, 2_000, Protection::Read);
                 SLOT.set(9_000, 10_000, Protection::Read);
             }
-            done.store(true, Ordering::Relaxed);
+            done.store(true, Ordering::Release);
         });
-        let mut seen = 0_u64;
-        while !done.load(Ordering::Relaxed) {
+        let (mut seen, mut is_last) = (0_u64, false);
+        while !is_last {
+            is_last = done.load(Ordering::Acquire);
             if let Some((start, end)) = SLOT.range() {
                 assert!(!(start..end).contains(&ADDRESS), "{start}..{end}");
                 assert!([(0, 0), (1_000, 2_000), (9_000, 10_000)].contains(&(start, end)));
