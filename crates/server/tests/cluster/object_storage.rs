@@ -98,6 +98,12 @@ fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
     assert_eq!(spans.as_array().unwrap().len(), 1, "{spans}");
 }
 
+/// Calls `persists` with ever longer times to live, in milliseconds, until it has removed its
+/// deadline in time. Returns the last one.
+fn persist_in_time(mut persists: impl FnMut(u64) -> bool) -> u64 {
+    [1500, 6000, 24_000].into_iter().find(|ttl| persists(*ttl)).expect("no deadline is removed")
+}
+
 #[test]
 fn fields_of_hashes_are_restored_with_their_deadlines() {
     let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
@@ -105,13 +111,17 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
     bucket.moment();
     let mut client = connect(&site, 0);
     let many: String = (0..2000).map(|field| format!(" field-{field} value")).collect();
+    let mut longest = 0;
     for (key, others) in [("small", ""), ("large", &many[..])] {
+        // These deadlines have passed when the log is replayed.
+        let ttl = persist_in_time(|ttl| {
+            ask(&mut client, &format!("HSET {key} a 1 b 1 c 1 d 1 e 1 brief 1{others}"));
+            expect(&mut client, &[(&format!("HPEXPIRE {key} {ttl} FIELDS 2 d brief"), "[1 1]")]);
+            ask(&mut client, &format!("HPERSIST {key} FIELDS 1 d")) == "[1]"
+        });
+        longest = ttl.max(longest);
         let lines = [
-            &format!("HSET KEY a 1 b 1 c 1 d 1 e 1 brief 1{others}"),
             "HEXPIRE KEY 1000 FIELDS 3 a b c",
-            // These deadlines have passed when the log is replayed.
-            "HPEXPIRE KEY 1500 FIELDS 2 d brief",
-            "HPERSIST KEY FIELDS 1 d",
             "HINCRBY KEY a 1",
             "HSET KEY b 2",
             "HSETEX KEY EX 2000 FIELDS 1 e 2",
@@ -123,7 +133,7 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
         }
     }
     bucket.moment();
-    std::thread::sleep(Duration::from_millis(1500));
+    std::thread::sleep(Duration::from_millis(longest));
     bucket.inspect(&[], |it| {
         for key in ["small:moved", "small:copy", "large:moved", "large:copy"] {
             let left = ask(it, &format!("HTTL {key} FIELDS 6 a b c d e brief"));
@@ -163,10 +173,11 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
     );
     expect(&mut client, &[("RENAME b a:moved", "OK"), ("XADD stream 2-1 f v", "2-1")]);
     // The first deadline has passed when the log is replayed.
-    expect(
-        &mut client,
-        &[("SET saved 1 PX 1500", "OK"), ("PERSIST saved", "1"), ("SET brief 1 PX 1500", "OK")],
-    );
+    let ttl = persist_in_time(|ttl| {
+        expect(&mut client, &[(&format!("SET saved 1 PX {ttl}"), "OK")]);
+        ask(&mut client, "PERSIST saved") == "1"
+    });
+    expect(&mut client, &[(&format!("SET brief 1 PX {ttl}"), "OK")]);
     // After a crash, the server's clock starts up to two seconds ahead. A restored store has the
     // wall clock. The reply is negative if the key has expired already.
     let deadline = ask(&mut client, "PEXPIRETIME brief").parse().unwrap_or(0);
