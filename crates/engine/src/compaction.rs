@@ -256,7 +256,7 @@ impl Compactor {
             state.done += length;
             drop((survey, victim));
             if self.lacks_space() {
-                self.free_removed_files();
+                self.await_removed_files();
             }
         }
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)

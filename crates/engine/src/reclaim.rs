@@ -20,9 +20,16 @@
 //! * The borrow returned by [`Published::load`] outlives neither the pin nor the [`Published`].
 
 #[cfg(not(all(test, loom)))]
-pub use epoch::{Guard, Published, collect, defer, pin, wait_for_readers};
+pub use epoch::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
 #[cfg(all(test, loom))]
-pub use kept::{Guard, Published, collect, defer, pin, wait_for_readers};
+pub use kept::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
+
+/// As [`wait_for_readers`], but for about ten seconds. For a full disk, where a remove fails if no
+/// space is freed. Returns false at once if the caller holds a guard.
+pub fn wait_for_slow_readers() -> bool {
+    const WAITS: u32 = 20;
+    !is_pinned() && (0..WAITS).any(|_| wait_for_readers())
+}
 
 impl<T: Send + Sync + 'static> std::fmt::Debug for Published<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -37,6 +44,7 @@ mod epoch {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    pub use crossbeam_epoch::is_pinned;
     use crossbeam_epoch::{Atomic, Owned, Shared};
 
     /// Protects everything that its thread has loaded from being freed.
@@ -190,6 +198,11 @@ mod kept {
         pub fn unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
             work()
         }
+    }
+
+    /// Always false: the model does not track guards.
+    pub fn is_pinned() -> bool {
+        false
     }
 
     /// Frees nothing.

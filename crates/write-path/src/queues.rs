@@ -24,6 +24,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use aryavarth::Reader;
 use aryavarth_cluster::LocalShards;
 use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot};
 use parking_lot::MutexGuard;
@@ -315,11 +316,29 @@ impl<'p> QueueGuard<'p> {
     /// Locks a queue until another one is asked for.
     #[inline]
     pub fn lock(&mut self, queue_id: QueueId) -> &mut State {
+        self.lock_by(queue_id, WriteQueue::lock)
+    }
+
+    /// As [`lock`](QueueGuard::lock), but interrupts `reader` while it waits. On a full disk, the
+    /// holder of the queue waits until all readers have left.
+    #[inline]
+    pub fn lock_as_reader(&mut self, queue_id: QueueId, reader: &mut Reader<'_>) -> &mut State {
+        self.lock_by(queue_id, |queue| {
+            queue.try_lock().unwrap_or_else(|| reader.interrupted(|| queue.lock()))
+        })
+    }
+
+    #[inline]
+    fn lock_by(
+        &mut self,
+        queue_id: QueueId,
+        lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, State>,
+    ) -> &mut State {
         if self.locked.as_ref().is_some_and(|state| state.queue_id() != queue_id) {
             // Released before waiting for the other one.
             self.locked = None;
         }
-        self.locked.get_or_insert_with(|| self.write_queues.of(queue_id).lock())
+        self.locked.get_or_insert_with(|| lock(self.write_queues.of(queue_id)))
     }
 
     /// The locked queue, if any.

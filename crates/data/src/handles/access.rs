@@ -163,6 +163,6 @@ impl<'s> DataAccess<'s> {
     /// Locks a queue until this is dropped, or until the caller asks for another queue.
     #[inline]
     pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
-        self.guard.lock(queue_id)
+        self.guard.lock_as_reader(queue_id, &mut self.reader)
     }
 }

@@ -160,7 +160,7 @@ impl BatchLimits<'_, '_, '_> {
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         let DataAccess { reader, guard, attempt, .. } = &mut *self.cx.access;
         attempt.note_proposed();
-        let state = guard.lock(self.cx.call.queue_id);
+        let state = guard.lock_as_reader(self.cx.call.queue_id, reader);
         // On a full disk this frees space first, which waits for readers.
         reader.interrupted(|| state.make_room())
     }

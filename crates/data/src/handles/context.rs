@@ -433,7 +433,8 @@ impl<'c, 's> Context<'c, 's> {
         if self.sees_uncommitted() {
             let DataAccess { reader, guard, keyspace, .. } = &mut *self.access;
             let keyspace = keyspace.number();
-            if let Some(uncommitted) = guard.lock(self.call.queue_id).find(keyspace, key) {
+            let state = guard.lock_as_reader(self.call.queue_id, reader);
+            if let Some(uncommitted) = state.find(keyspace, key) {
                 let batch = uncommitted.batch;
                 let answer = match uncommitted.effect {
                     Effect::Set { value, tag, expires_at }
@@ -575,7 +576,7 @@ impl<'c, 's> Context<'c, 's> {
         let queue_ids = self.queue_ids();
         let propose = |queue_id| {
             let DataAccess { reader, guard, .. } = &mut *self.access;
-            let state = guard.lock(queue_id);
+            let state = guard.lock_as_reader(queue_id, reader);
             // On a full disk this frees space first, which waits for readers.
             reader.interrupted(|| state.flush());
             state.newest_uncommitted()

@@ -120,7 +120,7 @@ impl Survivors {
         }
         self.flush(compactor)?;
         self.make_durable(compactor)?;
-        if is_held() || self.missed || !reclaim::wait_for_readers() {
+        if is_held() || self.missed || !reclaim::wait_for_slow_readers() {
             return full();
         }
         compactor.segments.cut(victim, part.start)?;

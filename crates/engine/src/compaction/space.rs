@@ -13,6 +13,8 @@ use crate::replicated::LockedLogs;
 /// A segment is ended if more than one in this many of its bytes are stale, and disk space is
 /// short.
 const STALE_PART: u64 = 64;
+/// How often a remove makes space, if compaction on another thread takes that space each time.
+const ATTEMPTS: u32 = 4;
 
 /// The result of a pass over the segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +23,8 @@ enum Pass {
     Enough,
     /// No segment is left to rewrite.
     Over,
+    /// A reader or other maintenance prevents progress. More copies would only use up the reserve.
+    Blocked,
 }
 
 impl Compactor {
@@ -35,16 +39,30 @@ impl Compactor {
         mut write: impl FnMut() -> Result<T>,
     ) -> Result<T> {
         match write() {
-            Err(Error::DiskFull { .. }) if claim() > Claim::Growth => {
-                let reserve = &self.segments.reserve;
-                reserve.note_compaction(Use::Some);
-                self.make_space(Effort::ForRemoves, || reserve.takes_removes())?;
-                if !reserve.takes_removes() {
-                    reserve.note_compaction(Use::None);
-                }
-                write()
-            }
+            Err(Error::DiskFull { .. }) if claim() > Claim::Growth => self.compact_and_write(write),
             written => written,
+        }
+    }
+
+    #[cold]
+    fn compact_and_write<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
+        let (reserve, mut attempts) = (&self.segments.reserve, 1);
+        loop {
+            reserve.note_compaction(Use::Some);
+            self.make_space(Effort::ForRemoves, || reserve.takes_removes())?;
+            let releases = reserve.releases_for_compaction();
+            if !reserve.takes_removes() {
+                // Another thread may have rewritten the last stale segment.
+                self.await_removed_files();
+                reserve.note_compaction(Use::None);
+            }
+            let written = write();
+            let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))
+                && reserve.releases_for_compaction() != releases;
+            if !has_lost_space || attempts == ATTEMPTS {
+                return written;
+            }
+            attempts += 1;
         }
     }
 
@@ -66,7 +84,7 @@ impl Compactor {
             // Writes are more important.
             self.segments.snapshots.end_all();
             self.segments.delete_unneeded();
-            self.free_removed_files();
+            self.await_removed_files();
             if is_done() {
                 return Ok(());
             }
@@ -85,7 +103,7 @@ impl Compactor {
         }
         // The second pass can drop tombstones that were needed for older segments.
         for _ in 0..2 {
-            if self.rewrite_until(effort, &is_done)? == Pass::Enough {
+            if self.rewrite_until(effort, &is_done)? != Pass::Over {
                 break;
             }
             let Some(mut survivors) = self.maintenance.lock_soon() else { break };
@@ -97,10 +115,20 @@ impl Compactor {
     /// The space of a deleted file is freed after its last reader has left. First wait for readers
     /// of the segment, then for readers of the file.
     pub(super) fn free_removed_files(&self) {
-        if reclaim::wait_for_readers() {
-            self.segments.release_retired();
-            reclaim::wait_for_readers();
+        self.free_after(reclaim::wait_for_readers);
+    }
+
+    /// As `free_removed_files`, but also waits for slow readers. Returns whether they have left.
+    pub(super) fn await_removed_files(&self) -> bool {
+        self.free_after(reclaim::wait_for_slow_readers)
+    }
+
+    fn free_after(&self, wait_for_readers: fn() -> bool) -> bool {
+        if !wait_for_readers() {
+            return false;
         }
+        self.segments.release_retired();
+        wait_for_readers()
     }
 
     /// Whether there is ample space for a rewrite that is not needed to free any.
@@ -113,7 +141,9 @@ impl Compactor {
         let newest = self.segments.all().last().map(|segment| segment.id);
         let mut too_large = Vec::new();
         while !self.signals.is_stopping() {
-            let Some(mut survivors) = self.maintenance.lock_soon() else { break };
+            let Some(mut survivors) = self.maintenance.lock_soon() else {
+                return Ok(Pass::Blocked);
+            };
             let survey = Survey::of(&self.segments).without(&too_large);
             let Some(victim) = survey.choose(self, survivors.output(), effort, newest) else {
                 break;
@@ -123,9 +153,12 @@ impl Compactor {
                 compacted => compacted?,
             }
             drop((survey, victim, survivors));
-            self.free_removed_files();
+            let is_freed = self.await_removed_files();
             if is_done() {
                 return Ok(Pass::Enough);
+            }
+            if !is_freed {
+                return Ok(Pass::Blocked);
             }
         }
         Ok(Pass::Over)

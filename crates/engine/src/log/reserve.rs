@@ -127,6 +127,7 @@ struct State {
     file: Option<Arc<dyn DiskFile>>,
     shares: Shares,
     compaction: Use,
+    releases_for_compaction: u64,
 }
 
 impl State {
@@ -240,9 +241,17 @@ impl Reserve {
         self.is_short.store(true, Ordering::Release);
         let length = held.saturating_sub(bytes.next_multiple_of(BLOCK)).max(left);
         match file.truncate(length) {
-            Ok(()) => Released::Some,
+            Ok(()) => {
+                state.releases_for_compaction += u64::from(claim == Claim::Compaction);
+                Released::Some
+            }
             Err(_) => Released::Nothing,
         }
+    }
+
+    /// How often compaction has taken reserved space.
+    pub fn releases_for_compaction(&self) -> u64 {
+        self.state().releases_for_compaction
     }
 
     fn open(&self, state: &mut State, missing: Missing) -> Result<()> {

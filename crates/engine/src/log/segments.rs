@@ -32,7 +32,7 @@ use crate::log::segment::Segment;
 use crate::manifest::{Manifest, SegmentEntry, State};
 use crate::names::Names;
 use crate::options::{Options, StoreAccess};
-use crate::reclaim::{Guard, Published, defer, pin, wait_for_readers};
+use crate::reclaim::{Guard, Published, defer, pin, wait_for_slow_readers};
 use crate::record::{Salt, ValuePlace};
 use crate::snapshots::Snapshots;
 
@@ -294,7 +294,7 @@ impl Segments {
         segment.cut(end);
         self.save_manifest()?;
         // A reader may have started before the end was moved.
-        if !wait_for_readers() || !self.may_truncate(segment) {
+        if !wait_for_slow_readers() || !self.may_truncate(segment) {
             return Ok(());
         }
         // Held so that the store is not closed meanwhile and opened by another process.

@@ -78,14 +78,15 @@ impl MaintenanceLock {
         Some(survivors)
     }
 
-    /// Waits up to a second for the maintenance lock. Not longer, because the writing thread may
-    /// itself be running an export.
+    /// Waits about ten seconds for the maintenance lock. Not longer, because an export may be
+    /// waiting for the writing thread. Does not wait if this thread holds the lock.
     pub fn lock_soon(&self) -> Option<MutexGuard<'_, Survivors>> {
-        const LOOKS: u32 = 1000;
+        const LOOKS: u32 = 10_000;
         for _ in 0..LOOKS {
             if let Some(survivors) = self.try_lock() {
                 return Some(survivors);
             }
+            self.check_may_lock().ok()?;
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         None

@@ -1,15 +1,17 @@
 //! A full disk: what grows is refused with the reason, reads and deletes go on, and writes resume by
 //! themselves once there is space.
 
+use std::time::Duration;
+
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{TIMEOUT, eventually};
 use redis::{Connection, Value};
 
 use crate::machine::{Machine, code, run};
 
-fn fill(client: &mut Connection) -> u32 {
-    let value = "x".repeat(1000);
+fn fill(client: &mut Connection, length: usize) -> u32 {
+    let value = "x".repeat(length);
     for number in 0..100_000 {
         if let Err(error) = run(client, &format!("SET filler:{number} {value}")) {
             assert_eq!(code(&error), "MISCONF", "{error}");
@@ -27,15 +29,20 @@ fn reads_and_deletes_go_on_and_writes_resume() {
         let mut machine = Machine::start(&disk, durability);
         let mut client = machine.client();
         run(&mut client, "SET kept 1").unwrap();
-        let stored = fill(&mut client);
+        let stored = fill(&mut client, 1000);
         assert!(stored > 100, "only {stored} fitted");
-        assert_eq!(code(&run(&mut client, "SET filler:0 y").unwrap_err()), "MISCONF");
+        // A short value may still fit.
+        let long = "x".repeat(50_000);
+        assert_eq!(
+            code(&run(&mut client, &format!("SET filler:0 {long}")).unwrap_err()),
+            "MISCONF"
+        );
         assert_eq!(run(&mut client, "GET kept").unwrap(), Value::BulkString(b"1".to_vec()));
         assert_eq!(run(&mut client, "DEL filler:1").unwrap(), Value::Int(1));
         assert_eq!(run(&mut client, "EXISTS filler:1 filler:2").unwrap(), Value::Int(1));
         // A transaction that grows is refused as a whole.
         run(&mut client, "MULTI").unwrap();
-        for line in ["DEL kept".to_owned(), format!("SET more {}", "x".repeat(50_000))] {
+        for line in ["DEL kept".to_owned(), format!("SET more {long}")] {
             let queued = Value::SimpleString("QUEUED".to_owned());
             assert_eq!(run(&mut client, &line).unwrap(), queued);
         }
@@ -64,6 +71,50 @@ fn info(client: &mut Connection, name: &str) -> String {
     line.unwrap_or_else(|| panic!("{name} is not in {text}")).to_owned()
 }
 
+/// One worker holds the write queue and waits for readers, while the other waits for that queue.
+#[test]
+fn clients_of_two_workers_empty_a_full_disk_together() {
+    const CLIENTS: u32 = 4;
+    let disk = SimDisk::new();
+    disk.set_capacity(600 << 10);
+    let machine = Machine::start_with(&disk, |config| {
+        (config.durability, config.io_threads) = (Durability::Os, 2);
+    });
+    let stored = fill(&mut machine.client(), 100);
+    std::thread::scope(|scope| {
+        for start in 0..CLIENTS {
+            let mut client = machine.client();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
+            scope.spawn(move || {
+                for number in (start..stored).step_by(CLIENTS as usize) {
+                    let deleted = run(&mut client, &format!("DEL filler:{number}"));
+                    assert_eq!(deleted.unwrap(), Value::Int(1), "filler:{number}");
+                }
+            });
+        }
+    });
+}
+
+/// The removals need several times the reserve, and no space is freed while the reader exists.
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn flushall_waits_for_a_slow_reader() {
+    let disk = SimDisk::new();
+    disk.set_capacity(600 << 10);
+    let machine = Machine::start_with(&disk, |config| {
+        (config.durability, config.segment_size.0) = (Durability::Os, 4 << 20);
+    });
+    let mut client = machine.client();
+    fill(&mut client, 100);
+    let reader = machine.server().data.store.reader();
+    let flush = std::thread::spawn(move || run(&mut client, "FLUSHALL"));
+    // Gives the command time to fail.
+    std::thread::sleep(Duration::from_secs(6));
+    drop(reader);
+    flush.join().unwrap().unwrap();
+    assert_eq!(run(&mut machine.client(), "DBSIZE").unwrap(), Value::Int(0));
+}
+
 /// The store has the disk for itself: what is deleted is all that can make space.
 #[test]
 fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
@@ -72,8 +123,12 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
         disk.set_capacity(3 << 20);
         let mut machine = Machine::start(&disk, durability);
         let mut client = machine.client();
-        let stored = fill(&mut client);
-        assert_eq!(info(&mut client, "aryavarth_disk_full"), "1");
+        let stored = fill(&mut client, 1000);
+        // A segment that is sealed late may free the space for one more filler.
+        eventually("the disk counts as full", || {
+            run(&mut client, &format!("SET long {}", "x".repeat(50_000))).unwrap_err();
+            info(&mut client, "aryavarth_disk_full") == "1"
+        });
         for start in 0..7 {
             for number in (start..stored).step_by(7) {
                 let deleted = run(&mut client, &format!("DEL filler:{number}"));
@@ -82,7 +137,7 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
         }
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
         set_in_the_end(&mut client, &format!("SET filler:0 {}", "y".repeat(1000)));
-        fill(&mut client);
+        fill(&mut client, 1000);
         run(&mut client, "FLUSHALL").unwrap();
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
         set_in_the_end(&mut client, &format!("SET filler:0 {}", "z".repeat(1000)));
