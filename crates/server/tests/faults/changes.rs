@@ -194,7 +194,11 @@ fn a_full_disk_accepts_removals_and_reports_their_gap() {
         (0..).take_while(|n| run(&mut client, &format!("SET k{n} {value}")).is_ok()).count();
     let (found, position) = changes(&mut client, "0").unwrap();
     assert_eq!(found.len(), stored);
-    for number in 0..stored {
+    // After single removals, compaction could free the space for their changes in time.
+    let keys: String = (0..100).map(|number| format!(" k{number}")).collect();
+    disk.fill();
+    assert_eq!(run(&mut client, &format!("DEL{keys}")).unwrap(), Value::Int(100));
+    for number in 100..stored {
         assert_eq!(run(&mut client, &format!("DEL k{number}")).unwrap(), Value::Int(1));
     }
     disk.set_capacity(100 << 20);

@@ -55,13 +55,15 @@ impl Cold {
     /// The last reply, if no page was in memory before.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
         self.disk.evict_pages();
-        let before = self.machine.server().stats.counts().disk_waits;
+        let before = self.disk_uses();
         let reply = self.send(lines).pop().unwrap();
-        assert!(
-            self.machine.server().stats.counts().disk_waits > before,
-            "{lines:?} needs no disk"
-        );
+        assert!(self.disk_uses() > before, "{lines:?} needs no disk");
         reply
+    }
+
+    /// A script that is slow on its worker moves to its own thread before it misses a record.
+    fn disk_uses(&self) -> u64 {
+        self.machine.server().stats.counts().disk_waits + self.disk.cold_reads_of("aryavarth-lua")
     }
 }
 

@@ -21,6 +21,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 fn start_on_test_disk() -> (Test, Arc<TestDisk>) {
     let disk = TestDisk::new();
     let setup = TestServer::new().set("durability", "os").set("io-threads", 1);
+    // A script that waits for a long command must not cause `BUSY` replies.
+    let setup = setup.set("busy-reply-threshold", 3_600_000);
     let server =
         Embedded::start_by(setup, |config, sources| start_on(disk.clone(), config, sources));
     (Test::of(server), disk)

@@ -1,12 +1,11 @@
 //! No limit of clients applies to the commands of a file or a source.
 
 use std::path::Path;
-use std::time::Duration;
 
-use aryavarth_testkit::eventually;
-use redis::{Commands, Connection, Pipeline};
+use aryavarth_testkit::{eventually, eventually_some};
+use redis::{Connection, Pipeline, RedisResult};
 
-use super::service::{Service, TIMEOUT};
+use super::service::{Service, TIMEOUT, is_closed};
 
 /// Each limit as lines of a `redis.conf`.
 const LIMITS: &[&[&str]] = &[
@@ -38,10 +37,10 @@ fn writes(prefix: &str) -> Pipeline {
     writes
 }
 
-fn has_writes(client: &mut Connection, prefix: &str) -> bool {
+fn has_writes(client: &mut Connection, prefix: &str) -> RedisResult<bool> {
     let (key, mut reads) = (|name| format!("{prefix}{name}"), redis::pipe());
     reads.strlen(key("long")).llen(key("list")).get(key("count")).get(key("script"));
-    reads.query::<Vec<Option<usize>>>(client).ok() == Some([LONG, MANY, MANY, 1].map(Some).into())
+    Ok(reads.query::<Vec<Option<usize>>>(client)? == [LONG, MANY, MANY, 1].map(Some))
 }
 
 fn start(directory: &Path, limit: &[&str]) -> Service {
@@ -55,19 +54,36 @@ fn start(directory: &Path, limit: &[&str]) -> Service {
 
 fn client(service: &Service) -> Connection {
     let url = format!("redis://reader:secret@127.0.0.1:{}/", service.port);
-    let client = redis::Client::open(url).unwrap().get_connection().unwrap();
+    let server = redis::Client::open(url).unwrap();
+    // `timeout 1` may close the connection of a slow client during its login.
+    let client = eventually_some("a client logs in", || server.get_connection().ok());
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
 }
 
-fn run(client: &mut Connection, line: &str) -> String {
+/// Repeats `request` on a new connection if `timeout 1` has closed this one.
+fn reconnecting<T>(
+    service: &Service,
+    connection: &mut Connection,
+    request: impl Fn(&mut Connection) -> RedisResult<T>,
+) -> RedisResult<T> {
+    eventually_some("the server replies", || match request(connection) {
+        Err(error) if error.is_connection_dropped() => {
+            *connection = client(service);
+            None
+        }
+        reply => Some(reply),
+    })
+}
+
+fn run(client: &mut Connection, line: &str) -> RedisResult<String> {
     let words: Vec<&str> = line.split(' ').collect();
-    redis::cmd(words[0]).arg(&words[1..]).query(client).unwrap()
+    redis::cmd(words[0]).arg(&words[1..]).query(client)
 }
 
 /// The ID of the connection of the replica at its source.
 fn link_id(source: &mut Connection) -> String {
-    let clients = run(source, "CLIENT LIST");
+    let clients = run(source, "CLIENT LIST").unwrap();
     let link =
         clients.lines().find(|line| line.contains("cmd=psync") || line.contains("cmd=replconf"));
     link.unwrap().split(' ').next().unwrap().to_owned()
@@ -78,7 +94,7 @@ fn files_are_loaded_under_each_limit() {
     let saved = tempfile::tempdir().unwrap();
     let source = start(saved.path(), &[]);
     writes("").exec(&mut client(&source)).unwrap();
-    run(&mut client(&source), "SAVE");
+    run(&mut client(&source), "SAVE").unwrap();
     let files = [
         ("dump.rdb", std::fs::read(saved.path().join("dump.rdb")).unwrap()),
         ("appendonly.aof", writes("").get_packed_pipeline()),
@@ -89,7 +105,8 @@ fn files_are_loaded_under_each_limit() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join(name), bytes).unwrap();
         let service = start(directory.path(), limit);
-        assert!(has_writes(&mut client(&service), ""), "{name} with {limit:?}");
+        let is_loaded = reconnecting(&service, &mut client(&service), |it| has_writes(it, ""));
+        assert!(is_loaded.unwrap(), "{name} with {limit:?}");
     }
 }
 
@@ -102,19 +119,23 @@ fn a_source_is_followed_under_each_limit() {
         let replica = start(directories[1].path(), limit);
         let (mut writer, mut reader) = (client(&source), client(&replica));
         writes("snapshot-").exec(&mut writer).unwrap();
-        run(&mut reader, command);
-        run(&mut reader, &format!("REPLICAOF 127.0.0.1 {}", source.port));
+        for line in [command.to_owned(), format!("REPLICAOF 127.0.0.1 {}", source.port)] {
+            reconnecting(&replica, &mut reader, |it| run(it, &line)).unwrap();
+        }
         let case = format!("{limit:?} {command}");
-        eventually(&case, || has_writes(&mut reader, "snapshot-"));
+        let mut await_writes = |prefix: &str| {
+            eventually(&case, || {
+                reconnecting(&replica, &mut reader, |it| has_writes(it, prefix)).unwrap_or(false)
+            });
+        };
+        await_writes("snapshot-");
         let link = link_id(&mut writer);
         if limit == ["timeout 1"] {
-            for _ in 0..25 {
-                std::thread::sleep(Duration::from_millis(100));
-                reader.ping::<()>().unwrap();
-            }
+            // Gives the replica time to close its idle link.
+            std::thread::sleep(Duration::from_millis(2500));
         }
         writes("stream-").exec(&mut writer).unwrap();
-        eventually(&case, || has_writes(&mut reader, "stream-"));
+        await_writes("stream-");
         assert_eq!(link_id(&mut writer), link, "the replica has begun again: {case}");
     }
 }

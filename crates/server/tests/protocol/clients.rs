@@ -1,6 +1,7 @@
 //! The server as the clients that people have see it: the `redis` crate over RESP2 and RESP3.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Instant;
 
 use aryavarth_testkit::TestServer;
 use redis::{
@@ -53,8 +54,10 @@ fn strings_go_in_and_out() {
             .with_expiration(SetExpiry::EX(100));
         let refused: Value = client.set_options("username", "jane", once.clone()).unwrap();
         assert_eq!(refused, Value::Nil);
+        let begun = Instant::now();
         assert_eq!(client.set_options::<_, _, Value>("other", "x", once).unwrap(), Value::Okay);
-        assert!((99..=100).contains(&client.ttl::<_, i64>("other").unwrap()));
+        let left: i64 = client.ttl("other").unwrap();
+        assert!((99 - begun.elapsed().as_secs() as i64..=100).contains(&left), "{left}");
         assert_eq!(client.incr::<_, _, i64>("count", 41).unwrap(), 41);
         let sum: f64 = client.incr("count", 0.5).unwrap();
         assert!((sum - 41.5).abs() < f64::EPSILON);

@@ -75,7 +75,9 @@ fn a_million_keys_go_at_once() {
         assert_eq!(client.call("EXISTS key:0 key:999999"), Reply::Integer(0));
         over.store(true, Ordering::Relaxed);
     });
-    assert_eq!(client.call("DEL other:1 other:2"), Reply::Integer(2));
+    // The last write of this key may have come before the flush.
+    client.call("DEL other:1");
+    assert_eq!(client.call("DEL other:2"), Reply::Integer(1));
     assert_eq!(client.call("DBSIZE"), Reply::Integer(0));
     assert_eq!(client.call("KEYS *"), Reply::Array(Vec::new()));
     server.restart();
