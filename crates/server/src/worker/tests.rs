@@ -1,14 +1,16 @@
 //! What a worker makes of events that come together.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
+use aryavarth_connections::clients::Origin;
 use aryavarth_connections::net::Message;
 use aryavarth_connections::net::listener::Encryption;
+use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::tls::{self, Tls};
 use aryavarth_settings::{Config, Sources};
 
@@ -41,6 +43,33 @@ fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
     assert!(worker.connections.stopping.is_some() && worker.connections.slab.is_empty());
 }
 
+#[test]
+fn a_slow_reader_stays_until_it_reads_nothing() {
+    let server = server();
+    let limit = server.config.hot().output_limit().stall_time();
+    let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
+    let mut connections = Connections::new(0, server, poll, handle);
+    let (mut client, socket) = mio::net::UnixStream::pair().unwrap();
+    connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+    connections.slab[0].output.append(vec![b'x'; 32 << 20]);
+    connections.slab[0].output.replied(0, None);
+    let mut is_closed_at = |now| {
+        connections.slab[0].writable = true;
+        connections.send(0, now);
+        connections.slab[0].blocked_on = BlockedOn::Output;
+        connections.check(now);
+        connections.slab[0].ended
+    };
+    for round in 0..4 {
+        assert!(!is_closed_at(limit * round), "round {round}");
+        let emptied = client.read_to_end(&mut Vec::new()).unwrap_err();
+        assert_eq!(emptied.kind(), io::ErrorKind::WouldBlock);
+    }
+    assert!(!is_closed_at(limit * 4));
+    assert!(!is_closed_at(limit * 5 - TICK));
+    assert!(is_closed_at(limit * 5));
+}
+
 /// What was logged.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
@@ -64,6 +93,8 @@ fn clients_are_logged_at_debug_without_their_passwords_and_keys() {
         .with_ansi(false)
         .with_writer(move || writer.clone())
         .finish();
+    // With only one subscriber, `tracing` disables an event that another test reaches first.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
     tracing::subscriber::with_default(log, || {
         let mut client = ManualWorker::new(&server).unwrap();
         client.send(b"ACL SETUSER bob on >s3cret +get ~*\r\nAUTH bob s3cret\r\nSET hidden 1\r\n");

@@ -5,11 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::chown;
 use std::time::{Duration, Instant};
 
+use aryavarth_acl::{Attempt, DelayedError};
+use aryavarth_cluster::clock;
 use aryavarth_resp::{Value, cmd};
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{TestServer, eventually};
 use socket2::{Domain, Socket, Type};
 
-use super::process::{Server, TIMEOUT, words};
+use super::process::{Client, Server, TIMEOUT, words};
+use crate::embedded::Embedded;
 
 /// A connection from an address of this machine.
 fn connect_from(address: [u8; 4], port: u16) -> Socket {
@@ -61,22 +64,29 @@ fn many_connections_and_addresses_do_not_allow_many_guesses() {
 
 #[test]
 fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
-    let server = Server::start(&["--requirepass", "secret"]);
-    for guess in 0..4 {
-        assert!(!server.connect().ask(&words(&format!("AUTH {guess}"))).unwrap().is_ok());
+    let host = Embedded::start(TestServer::new().with_port().set("requirepass", "secret"));
+    let connect = || Client::connect(host.port());
+    let logs_in = |password: &str| connect().ask(&cmd("AUTH").arg(password)).unwrap().is_ok();
+    for guess in ["0", "1", "2", "3", "outdated"] {
+        assert!(!logs_in(guess));
     }
-    let mut outdated: Vec<_> = (0..30).map(|_| server.connect()).collect();
-    for client in &mut outdated {
+    assert!(logs_in("secret"));
+    let unpaused = clock::monotonic();
+    assert!(!logs_in("outdated"));
+    let outdated: Vec<Client> = (0..30).map(|_| connect()).collect();
+    for client in &outdated {
         client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
     }
-    // Delayed logins are 100 ms apart, so five of them are never this fast.
-    eventually("right logins are not delayed", || {
-        let began = Instant::now();
-        for _ in 0..5 {
-            assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
-        }
-        began.elapsed() < Duration::from_millis(300)
-    });
+    assert!(logs_in("secret"));
+    // Any pause since that moment would delay this login.
+    let right =
+        Attempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
+    let logins = &host.server().acl.failed_logins;
+    assert_eq!(logins.wait(&right, unpaused, &mut DelayedError::default(), || true), None);
+    // Otherwise the shutdown would wait for their replies.
+    let mut operator = host.client();
+    operator.call(&[b"AUTH", b"secret"]);
+    operator.call(&[b"CLIENT", b"KILL", b"TYPE", b"normal"]);
 }
 
 #[test]

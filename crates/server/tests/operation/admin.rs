@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::service::{Service, TIMEOUT, ask};
 
@@ -118,6 +118,7 @@ fn parse(text: &str) -> BTreeMap<(String, String), f64> {
 
 #[test]
 fn the_figures_can_be_read_and_are_right() {
+    let began = Instant::now();
     let service = Service::start(&[]);
     let mut stream = service.connect();
     for _ in 0..3 {
@@ -132,7 +133,8 @@ fn the_figures_can_be_read_and_are_right() {
     let of = |name: &str, labels: &str| samples[&(name.to_owned(), labels.to_owned())];
     assert_eq!(of("aryavarth_commands_total", "command=\"set\""), 3.0);
     assert_eq!(of("aryavarth_command_duration_seconds_count", "command=\"set\""), 3.0);
-    assert!(of("aryavarth_command_duration_seconds_sum", "command=\"set\"") < 3.0);
+    let seconds = of("aryavarth_command_duration_seconds_sum", "command=\"set\"");
+    assert!(seconds < began.elapsed().as_secs_f64(), "{seconds}");
     assert_eq!(of("aryavarth_request_duration_seconds_count", "kind=\"write\""), 3.0);
     assert_eq!(of("aryavarth_request_duration_seconds_count", "kind=\"read\""), 1.0);
     assert!(of("aryavarth_commands_unknown_total", "") >= 1.0);

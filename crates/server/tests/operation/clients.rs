@@ -3,10 +3,14 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use aryavarth_testkit::eventually;
+use aryavarth_server::start_on;
+use aryavarth_testkit::{TestServer, eventually};
 
 use super::service::{Service, ask, is_closed};
+use crate::embedded::Embedded;
+use crate::test_disk::TestDisk;
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
 const PONG: &str = "+PONG\r\n";
@@ -26,7 +30,7 @@ fn many_clients_are_served() {
     );
     drop(streams);
     eventually("all have gone", || service.server().clients.count() == 0);
-    assert_eq!(service.server().data.memory.total(), 0);
+    eventually("their memory is free", || service.server().data.memory.total() == 0);
 }
 
 #[test]
@@ -84,38 +88,45 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
 /// It is done by a job, while the connections go on.
 #[test]
 fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
-    let service = Service::start(&[]);
-    let (mut other, mut writer) = (service.connect(), service.connect());
+    let disk = TestDisk::new();
+    let host = Embedded::start_by(TestServer::new(), |config, sources| {
+        start_on(disk.clone(), config, sources)
+    });
+    let (mut other, mut writer) = (host.stream(), host.stream());
     ask(&mut writer, "SETRANGE source 33554431 x\r\n", ":33554432\r\n");
-    let sources = " source".repeat(8);
-    writer.write_all(format!("BITOP OR target{sources}\r\n").as_bytes()).unwrap();
-    eventually("it writes", || !service.server().jobs.writers().have_ended());
-    ask(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
-    ask(&mut other, "STRLEN target\r\n", ":33554432\r\n");
+    eventually("no job writes", || host.server().jobs.writers().have_ended());
+    let long = format!("BITOP OR target{}\r\n", " source".repeat(8));
+    let held = disk.hold_job(1, || writer.write_all(long.as_bytes()).unwrap());
+    other.write_all(b"CLIENT PAUSE 1000000 WRITE\r\nSTRLEN target\r\n").unwrap();
+    // Time for a reply that comes too early.
+    std::thread::sleep(Duration::from_millis(20));
+    drop(held);
+    ask(&mut other, "", "+OK\r\n:33554432\r\n");
     ask(&mut writer, "", ":33554432\r\n");
 }
 
 #[cfg(target_os = "linux")]
 const LONG_SCRIPT: &str = "EVAL 'local n = 0 for i = 1, 4000000 do n = n + 1 end return 1' 0\r\n";
 
-/// The number of threads for long scripts in a process.
+/// The directories of the threads for long scripts in a process.
 #[cfg(target_os = "linux")]
-fn script_threads(process: u32) -> usize {
+fn script_threads(process: u32) -> Vec<std::path::PathBuf> {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
-    let names = tasks.filter_map(|task| {
-        let name = task.ok()?.path().join("comm");
+    let threads = tasks.filter_map(|task| {
+        let thread = task.ok()?.path();
         // The thread may have ended meanwhile.
-        std::fs::read_to_string(name).ok()
+        let name = std::fs::read_to_string(thread.join("comm")).ok()?;
+        name.starts_with("aryavarth-lua-").then_some(thread)
     });
-    names.filter(|name| name.starts_with("aryavarth-lua-")).count()
+    threads.collect()
 }
 
 /// The server is a process of its own, because other tests of this process run long scripts.
 #[cfg(target_os = "linux")]
 #[test]
 fn each_long_script_starts_a_thread_up_to_four() {
-    let server = aryavarth_testkit::TestServer::new().with_port().start();
-    let threads = || script_threads(server.process_id());
+    let server = TestServer::new().with_port().start();
+    let threads = || script_threads(server.process_id()).len();
     let mut client = super::service::connect(server.port());
     ask(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
     assert_eq!(threads(), 0);
@@ -129,9 +140,13 @@ fn each_long_script_starts_a_thread_up_to_four() {
 #[test]
 fn the_threads_for_long_scripts_end_with_the_server() {
     let service = Service::start(&[]);
+    let before = script_threads(std::process::id());
     ask(&mut service.connect(), LONG_SCRIPT, ":1\r\n");
+    let mut started = script_threads(std::process::id());
+    started.retain(|thread| !before.contains(thread));
     drop(service);
-    eventually("they have ended", || script_threads(std::process::id()) == 0);
+    // Other tests may have started threads too, and keep them for long.
+    eventually("its thread has ended", || started.iter().any(|thread| !thread.exists()));
 }
 
 #[test]
@@ -147,7 +162,7 @@ fn a_request_that_makes_buffers_too_large_costs_its_client_the_connection() {
     ask(&mut small, PING, PONG);
     assert_eq!(service.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
     eventually("it has gone", || service.server().clients.count() == 1);
-    assert!(service.server().data.memory.total() < 1 << 20);
+    eventually("its memory is free", || service.server().data.memory.total() < 1 << 20);
 }
 
 #[test]
@@ -187,7 +202,7 @@ fn a_lower_limit_is_heeded_without_anything_new() {
 
 #[test]
 fn an_invalidation_follows_the_late_reply_with_the_old_value() {
-    let service = Service::start(&[]);
+    let service = Service::start(&[("busy-reply-threshold", "60000")]);
     let mut client = service.connect();
     let quietly = "CLIENT REPLY OFF\r\nHELLO 3\r\nCLIENT TRACKING ON\r\nCLIENT REPLY ON\r\n";
     ask(&mut client, quietly, "+OK\r\n");

@@ -1,15 +1,17 @@
 //! What the console lets a browser see and do. `tests/console/test` uses its pages in a real browser.
 
-use std::io::Write;
-use std::net::TcpStream;
+use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::eventually;
+use aryavarth_acl::{Attempt, DelayedError};
+use aryavarth_cluster::clock;
+use aryavarth_testkit::{eventually, poll};
 use serde_json::{Value, json};
 
 use super::admin::request;
 use super::certificates::{Authority, Files};
-use super::service::{Service, ask};
+use super::service::{Service, ask, connect};
 
 const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
 const JSON: &str = "Content-Type: application/json\r\n";
@@ -185,23 +187,24 @@ fn behind_a_proxy_no_browser_is_local() {
 #[test]
 fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     let service = Service::start(&[PASSWORD]);
+    let server = service.server();
+    // Failures in an hour delay all logins from this address until then.
+    let attempt = Attempt { address: service.admin().ip(), user: b"default", password: b"guess" };
+    let later = clock::monotonic() + Duration::from_secs(3600);
+    for _ in 0..4 {
+        server.acl.failed_logins.wait(&attempt, later, &mut DelayedError::default(), || false);
+    }
     let body = r#"{"user": "default", "password": "wrong"}"#;
     let head = format!("Host: localhost\r\n{JSON}Content-Length: {}", body.len());
-    let send = |_| {
-        let mut browser = TcpStream::connect(service.admin()).unwrap();
-        write!(browser, "POST /api/session HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
-        browser
-    };
-    let browsers: Vec<TcpStream> = (0..60).map(send).collect();
-    let clients = || service.server().clients.all().len();
-    eventually("logins wait", || clients() >= 30);
-    drop(browsers);
-    eventually("their clients are closed", || clients() == 0);
-    let mut operator =
-        aryavarth_testkit::Connection::open(&format!("127.0.0.1:{}", service.port)).unwrap();
-    operator.call(&[b"AUTH", PASSWORD.1.as_bytes()]);
-    let checked: usize = operator.info("acl_access_denied_auth").parse().unwrap();
-    assert!((1..60).contains(&checked), "{checked} logins were checked");
+    let mut browser = connect(service.admin().port());
+    write!(browser, "POST /api/session HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+    eventually("the login waits", || server.clients.traffic().received > 0);
+    assert_eq!(server.clients.count(), 1);
+    browser.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(browser.read(&mut [0]).unwrap(), 0, "the request has outlived its browser");
+    // After a minute, the server closes any client that has left.
+    poll(Duration::from_secs(45), || (server.clients.count() == 0).then_some(()))
+        .expect("its client is closed");
 }
 
 #[test]
@@ -338,7 +341,7 @@ fn only_a_failed_write_says_that_a_change_may_have_been_made() {
     let service = Service::start(&[]);
     let browser = logged_in(&service, "default", "");
     let mut client = service.connect();
-    ask(&mut client, "CLIENT PAUSE 15000 ALL\r\n", "+OK\r\n");
+    ask(&mut client, "CLIENT PAUSE 1000000 ALL\r\n", "+OK\r\n");
     let requests = [
         ("/api/commands", json!({ "database": 0, "commands": [["TYPE", "k"]] }), false),
         ("/api/prompt", json!({ "database": 0, "line": "GET k" }), false),

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_data::eviction::limit::Storing;
 use aryavarth_testkit::eventually;
 
 use super::admin;
@@ -37,6 +38,11 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         let requests: String = (first..first + PIPELINE).map(set).collect();
         ask(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
         peak = peak.max(used(service));
+        // Writes continue until the thread of the eviction notices the excess, and it may be late.
+        eventually("a large excess makes writes wait", || {
+            used(service) <= LIMIT + SEGMENT / 2
+                || service.server().data.limit.storing() == Storing::Waiting
+        });
     }
     peak
 }

@@ -46,7 +46,7 @@ impl Replica {
         let input = BufReader::new(service.connect());
         let mut replica = Replica { input, id: String::new(), offset: 0 };
         replica.send(&format!("PSYNC {position}"));
-        let answer = replica.line();
+        let answer = replica.answer();
         (replica, answer)
     }
 
@@ -54,8 +54,7 @@ impl Replica {
     fn begin(service: &Service) -> Replica {
         let (mut replica, answer) = Replica::connect(service, "? -1");
         let (id, offset) = answer.strip_prefix("+FULLRESYNC ").unwrap().split_once(' ').unwrap();
-        let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
-        let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+        let mut snapshot = vec![0; replica.answer()[1..].parse().unwrap()];
         replica.input.read_exact(&mut snapshot).unwrap();
         assert!(snapshot.starts_with(b"REDIS0010"));
         assert_eq!(snapshot[snapshot.len() - 9], 0xff, "the end, before the checksum");
@@ -75,6 +74,11 @@ impl Replica {
         self.offset += self.input.read_line(&mut line).unwrap();
         assert!(!line.is_empty(), "the connection is closed");
         line.trim_end().to_owned()
+    }
+
+    /// The next line that is no heartbeat.
+    fn answer(&mut self) -> String {
+        std::iter::repeat_with(|| self.line()).find(|line| !line.is_empty()).unwrap()
     }
 
     /// The next command but `PING`, with spaces between its words. They must be lines.
@@ -133,8 +137,7 @@ fn redis_6_gets_nothing_that_it_would_refuse() {
     load(&mut user).unwrap();
     let () = run(&mut user, "XGROUP CREATE old g $ MKSTREAM");
     let (mut replica, _) = Replica::connect(&service, "? -1");
-    let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
-    let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+    let mut snapshot = vec![0; replica.answer()[1..].parse().unwrap()];
     replica.input.read_exact(&mut snapshot).unwrap();
     let has = |bytes: &[u8]| snapshot.windows(bytes.len()).any(|part| part == bytes);
     assert!(has(b"REDIS0009") && has(b"\x0f\x03old") && !has(b"lua"));
@@ -330,7 +333,7 @@ fn first_answer(port: u16) -> String {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut replica = Replica { input: BufReader::new(stream), id: String::new(), offset: 0 };
     replica.send("PSYNC ? -1");
-    std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty()).unwrap()
+    replica.answer()
 }
 
 #[test]
@@ -356,8 +359,7 @@ fn a_replica_that_sends_sync_needs_no_acknowledgements() {
     replica.send("REPLCONF capa eof");
     assert_eq!(replica.line(), "+OK");
     replica.send("SYNC");
-    let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
-    let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+    let mut snapshot = vec![0; replica.answer()[1..].parse().unwrap()];
     replica.input.read_exact(&mut snapshot).unwrap();
     let () = run(&mut user, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
@@ -391,7 +393,7 @@ fn the_copy_of_a_nearly_empty_filter_is_described_by_its_chunks() {
     assert!(changes.contains("BF.LOADCHUNK"));
     assert!(!changes.contains("CHANGED") && !changes.contains("RESTORE"));
     eventually("the copies have arrived", || run::<u8>(&mut reader, "EXISTS layers2") == 1);
-    assert_eq!(run::<u8>(&mut user, "WAIT 1 20000"), 1);
+    assert_eq!(run::<u8>(&mut user, "WAIT 1 0"), 1);
     assert_eq!(run::<u8>(&mut reader, "BF.EXISTS large2 item"), 1);
     assert!(run::<i64>(&mut reader, "TTL large2") > 0);
     let original: Vec<u8> = run(&mut user, "DUMP layers");

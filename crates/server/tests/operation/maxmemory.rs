@@ -148,7 +148,7 @@ fn each_policy_keeps_what_its_name_promises() {
     for (policy, deadline) in [
         ("volatile-ttl", " EX 100000"),
         ("volatile-random", ""),
-        ("volatile-lru", " EX 100"),
+        ("volatile-lru", " EX 900"),
         ("allkeys-lru", ""),
         ("allkeys-lfu", ""),
     ] {

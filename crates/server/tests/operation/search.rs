@@ -130,11 +130,14 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     let words = "x ".repeat(1000) + "z";
     let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
 
-    // With 200 ms for each, the reply would not arrive in time.
-    let transaction =
-        [vec![vec!["MULTI"]], vec![endless.clone(); 400], vec![vec!["EXEC"]]].concat();
+    // With 200 ms of its own, the short search would succeed.
+    let short = vec!["FT.SEARCH", "i", "x z", "SLOP", "0", "TIMEOUT", "0"];
+    let transaction = [vec!["MULTI"], endless.clone(), short, vec!["EXEC"]];
     client.send_all(&transaction).unwrap();
-    assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
+    let executed = transaction.iter().map(|_| client.reply().unwrap()).last().unwrap();
+    let Reply::Array(replies) = executed else { panic!("{executed:?}") };
+    assert_error(&replies[0], "Timeout");
+    assert_error(&replies[1], "Timeout");
 
     let errors = ask(client, "INFO errorstats");
     let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();

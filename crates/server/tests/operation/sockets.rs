@@ -38,12 +38,17 @@ fn connections_are_probed_as_the_setting_said_when_they_came() {
 #[cfg(target_os = "linux")]
 fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     const KEEPALIVE: &str = "02";
+    const RETRANSMISSION: &str = "01";
     const TICKS: u64 = 100;
     let (port, peer) = (service.port, stream.local_addr().unwrap().port());
     let (local, remote) = (format!("0100007F:{port:04X}"), format!("0100007F:{peer:04X}"));
-    let all = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let lines = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let line = lines.into_iter().find(|line| line[1] == local && line[2] == remote).unwrap();
-    let (timer, left) = line[5].split_once(':').unwrap();
+    // The list may miss a socket while others change. An unacknowledged reply hides the timer.
+    let field = aryavarth_testkit::eventually_some("the socket is listed and idle", || {
+        let all = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let mut lines = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let line = lines.find(|line| line[1] == local && line[2] == remote)?;
+        (!line[5].starts_with(RETRANSMISSION)).then(|| line[5].to_owned())
+    });
+    let (timer, left) = field.split_once(':').unwrap();
     (timer == KEEPALIVE).then(|| u64::from_str_radix(left, 16).unwrap() / TICKS)
 }

@@ -318,7 +318,6 @@ fn a_client_that_mistakes_the_port_gets_an_error_at_once() {
     plain.read_to_end(&mut alert).unwrap();
     assert_eq!(alert.first(), Some(&0x15), "an alert: {alert:?}");
     let mut encrypted = open(secure.service.port, secure.plain());
-    encrypted.sock.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let error = encrypted.write_all(PING.as_bytes()).unwrap_err();
     assert_ne!(error.kind(), ErrorKind::WouldBlock);
 }

@@ -1,7 +1,7 @@
 //! Many clients that wait for keys.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::{TIMEOUT, assert_undisturbed, eventually};
@@ -74,7 +74,8 @@ fn jobs_do_not_go_to_workers_that_have_left() {
     for round in 0..10 {
         let workers = wait_together(&service, WORKERS, |_| "BLPOP jobs 0\r\n".to_owned());
         eventually("all wait", || waiting(&service) == WORKERS);
-        drop(workers);
+        // A drop closes no socket while a process that another test starts has a copy of it.
+        workers.iter().for_each(|worker| worker.shutdown(Shutdown::Both).unwrap());
         for number in 1..=WORKERS {
             ask(&mut client, "RPUSH jobs job\r\n", &format!(":{number}\r\n"));
         }

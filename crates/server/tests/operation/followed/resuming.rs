@@ -1,6 +1,6 @@
 //! With `changes-keep`, replicas resume from the change stream.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::Path;
 
 use aryavarth_settings::Sources;
@@ -9,7 +9,10 @@ use super::{Replica, client, eventually, info, run};
 use crate::operation::service::Service;
 
 fn start(directory: &Path, keep: &str) -> Service {
-    Service::open_in(directory, Sources::default(), &[("changes-keep", keep)]).unwrap()
+    // A heartbeat would move the offsets, and these replicas send none of their own.
+    let settings =
+        [("changes-keep", keep), ("repl-ping-replica-period", "3000"), ("repl-timeout", "6000")];
+    Service::open_in(directory, Sources::default(), &settings).unwrap()
 }
 
 fn send(service: &Service, lines: &str) {
@@ -19,10 +22,7 @@ fn send(service: &Service, lines: &str) {
 
 /// The new connection of a replica; `None` if it cannot continue.
 fn resume(service: &Service, id: &str, offset: usize) -> Option<Replica> {
-    let (mut replica, mut answer) = Replica::connect(service, &format!("{id} {}", offset + 1));
-    while answer.is_empty() {
-        answer = replica.line();
-    }
+    let (mut replica, answer) = Replica::connect(service, &format!("{id} {}", offset + 1));
     Some(Replica { id: answer.strip_prefix("+CONTINUE ")?.to_owned(), offset, ..replica })
 }
 
@@ -41,20 +41,21 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
     let directory = tempfile::tempdir().unwrap();
     let service = start(directory.path(), "1h");
     let mut old = Replica::begin(&service);
-    let mut stream = Vec::new();
+    let (mut user, mut stream) = (service.connect(), Vec::new());
     for (line, commands) in [
         ("RPUSH l a", "MULTI, SELECT 0, DEL l, RPUSH l a, EXEC"),
         ("PUBLISH news hello", "PUBLISH news hello"),
         ("SWAPDB 0 2", "SELECT 2, SWAPDB 0 2"),
         ("FLUSHALL", "SELECT 2, DEL l, FLUSHALL"),
-        ("WAIT 1 500", "REPLCONF GETACK *"),
+        ("WAIT 1 0", "REPLCONF GETACK *"),
     ] {
-        send(&service, line);
+        write!(user, "{line}\r\n").unwrap();
         for command in commands.split(", ") {
             stream.push((old.offset, command));
             old.expect(command);
         }
     }
+    old.acknowledge();
     service.end().unwrap();
     let service = start(directory.path(), "1h");
     send(&service, "SET b 2");
@@ -71,7 +72,7 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
     send(&service, "SET c 3");
     replicas.iter_mut().for_each(|replica| replica.expect("SELECT 0, SET c 3"));
     replicas.iter_mut().for_each(Replica::acknowledge);
-    assert_eq!(run::<usize>(&mut client(&service), "WAIT 13 20000"), replicas.len());
+    assert_eq!(run::<usize>(&mut client(&service), "WAIT 13 0"), replicas.len());
     let changes = format!("{:?}", run::<redis::Value>(&mut client(&service), "CHANGES 0"));
     assert!(changes.contains("RPUSH") && !changes.contains("PUBLISH"), "{changes}");
 }
