@@ -37,6 +37,12 @@ pub fn monotonic() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
+/// The processor time that this thread has used. Each call is a system call.
+pub fn thread_cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Time since 1970.
 #[expect(clippy::disallowed_methods, reason = "the one place where the server asks for the time")]
 pub fn wall() -> Duration {

@@ -23,7 +23,8 @@ const MAX_INDEXES: usize = 512;
 const TOO_MANY_INDEXES: CommandError =
     CommandError::text("ERR the limit of 512 indexes and aliases is exceeded");
 pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
-/// How long a library may run while it is loaded.
+/// The processor time that a library may use while it is loaded. Waiting for a processor does not
+/// count: an accepted library must load again on a busy machine, in each thread and at each start.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 
 /// A library with its functions.
@@ -199,13 +200,18 @@ pub(crate) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Re
 /// While a library is loaded, it can run no commands.
 struct LoadingHost {
     since: Duration,
+    cpu_time_before: Duration,
     /// Each thread loads the library, and must get the same numbers.
     random: Random,
 }
 
 impl LoadingHost {
     fn new() -> LoadingHost {
-        LoadingHost { since: clock::monotonic(), random: Random::default() }
+        LoadingHost {
+            since: clock::monotonic(),
+            cpu_time_before: clock::thread_cpu_time(),
+            random: Random::default(),
+        }
     }
 }
 
@@ -223,10 +229,10 @@ impl Host for LoadingHost {
     }
 
     fn check(&mut self) -> Verdict {
-        match clock::monotonic().saturating_sub(self.since) < LOADING_TIME {
-            true => Verdict::Continue,
-            false => Verdict::Stop,
-        }
+        // The monotonic clock is cheaper to read.
+        let has_time = clock::monotonic().saturating_sub(self.since) < LOADING_TIME
+            || clock::thread_cpu_time().saturating_sub(self.cpu_time_before) < LOADING_TIME;
+        if has_time { Verdict::Continue } else { Verdict::Stop }
     }
 
     fn check_time(&mut self) -> Verdict {
@@ -239,5 +245,17 @@ impl Host for LoadingHost {
 
     fn random(&self) -> &Random {
         &self.random
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_thread_does_not_count_as_loading_time() {
+        let mut host = LoadingHost::new();
+        host.since = host.since.saturating_sub(LOADING_TIME);
+        assert_eq!(host.check(), Verdict::Continue);
     }
 }
