@@ -179,6 +179,12 @@ impl Deadlines {
         expired
     }
 
+    /// Whether keys may be missing until a scan has ended.
+    pub fn awaits_scan(&self) -> bool {
+        let table = self.table.lock();
+        self.is_on() && (table.needs_scan || table.is_scanning)
+    }
+
     /// Begins a scan if one is due.
     pub fn begin_scan(&self, now: UnixMillis) -> Option<ScanOrder> {
         let mut table = self.table.lock();

@@ -210,6 +210,11 @@ impl Notifier {
         self.deadlines.is_on()
     }
 
+    /// Whether deadlines of earlier writes may be unknown. Those that pass now may get no event.
+    pub fn awaits_scan(&self) -> bool {
+        self.deadlines.awaits_scan()
+    }
+
     /// Sends the events of some keys that have expired. Returns whether there may be more.
     pub fn publish_expired(&self) -> bool {
         let expired = self.deadlines.take_expired(self.store.now(), EXPIRED_AT_ONCE);

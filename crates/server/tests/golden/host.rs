@@ -43,6 +43,8 @@ impl Host {
     /// Has the server be a node; with a number of shards, one that founds a cluster.
     pub fn cluster(&mut self, shards: Option<u16>) {
         self.set("cluster", "yes");
+        // The maximum, so that a pause of the machine ends no lease.
+        self.set("cluster-timeout", "10s");
         self.set("peer-address", &format!("127.0.0.1:{}", free_port("127.0.0.1")));
         self.set("announce-address", "node-1.example:7001");
         if let Some(shards) = shards {
@@ -72,6 +74,9 @@ impl Host {
 
     /// Lets time pass, for keys and for background work.
     pub fn sleep(&self, span: Duration) {
+        if let Some(running) = self.embedded.running() {
+            eventually("all deadlines are known", || !running.server().notifier.awaits_scan());
+        }
         self.disk.advance(span);
         std::thread::sleep(span);
     }

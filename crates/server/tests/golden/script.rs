@@ -12,6 +12,8 @@ use crate::host::Host;
 const FIRST: &str = "";
 /// After this pause, `!raw` expects no more bytes.
 const QUIET: Duration = Duration::from_millis(250);
+/// Commands at the limits of sizes work for seconds, even on an idle machine.
+const REPLY_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
 struct Session {
     host: Host,
@@ -101,7 +103,9 @@ impl Session {
     fn client(&mut self) -> &mut Connection {
         let socket = self.host.socket();
         let client = self.clients.entry(self.current.clone());
-        client.or_insert_with(|| Connection::at_socket(&socket).unwrap())
+        client.or_insert_with(|| {
+            Connection::at_socket(&socket).unwrap().with_timeout(REPLY_TIMEOUT).unwrap()
+        })
     }
 }
 
