@@ -28,7 +28,7 @@ mod server;
 mod wait;
 mod watch;
 
-pub use cluster::TestCluster;
+pub use cluster::{TestCluster, Timeouts};
 pub use connection::Connection;
 pub use delay::{assert_undisturbed, thread_cpu_time};
 pub use ports::{free_port, is_port_free};
@@ -36,4 +36,6 @@ pub use process::{Log, Process, program, send_signal};
 pub use reply::{Reply, request, take};
 pub use server::TestServer;
 pub use wait::{TIMEOUT, eventually, eventually_some, poll};
-pub use watch::{check_processes, exit_on_panic_in, exit_on_server_panic};
+pub use watch::{
+    assert_panic_ends_program, check_processes, exit_on_panic_in, exit_on_server_panic,
+};

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ExitStatus};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 
 use rustix::process::Signal;
@@ -120,6 +120,19 @@ pub fn exit_on_panic_in(is_server: fn() -> bool) {
             std::process::exit(PANICKED);
         }));
     });
+}
+
+/// Proves that a harness has called [`exit_on_panic_in`]. Runs the calling test, whose name is `test`,
+/// in a child process. There, `plant` must cause a panic with the text `planted` in a node.
+pub fn assert_panic_ends_program(test: &str, plant: impl FnOnce()) {
+    const CHILD: &str = "TEST_PLANTS_PANIC";
+    if std::env::var_os(CHILD).is_some() {
+        return plant();
+    }
+    let program = std::env::current_exe().unwrap();
+    let child = Command::new(program).arg(test).env(CHILD, "1").output().unwrap();
+    assert_eq!(child.status.code(), Some(PANICKED), "{child:?}");
+    assert!(String::from_utf8_lossy(&child.stderr).contains("planted"), "{child:?}");
 }
 
 #[cfg(test)]

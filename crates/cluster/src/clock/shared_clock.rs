@@ -364,8 +364,8 @@ mod tests {
         ClockReading { time: clock.running() - millis, is_set: true, ..clock.reading() }
     }
 
-    #[test]
-    fn late_heartbeats_and_responses_move_no_clock() {
+    #[tokio::test(start_paused = true)]
+    async fn late_heartbeats_and_responses_move_no_clock() {
         for late in [40, 700, 1_500, 9_000] {
             let clock = overdue_clock();
             // Before and after it is set.
@@ -382,8 +382,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_slow_response_corrects_what_it_proves() {
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_response_corrects_what_it_proves() {
         let clock = overdue_clock();
         clock.note_answer(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
         clock.compare(&MEMBERS, Demand::Waiting);

@@ -119,3 +119,14 @@ impl World {
         }
     }
 }
+
+#[test]
+fn a_panic_in_a_task_fails_the_test() {
+    aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
+        let world = World::new();
+        let _entered = world.enter();
+        let host = world.new_host();
+        let task: tokio::task::JoinHandle<()> = host.spawn(async { panic!("planted") });
+        world.eventually("the task ends", || task.is_finished().then_some(()));
+    });
+}

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
@@ -163,11 +162,7 @@ pub fn config(number: u8, port: u16) -> NodeConfig {
 }
 
 pub fn port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Below the ports that the system gives to outgoing connections.
-    20_000
-        + u16::try_from(std::process::id() % 10_000).unwrap()
-        + NEXT.fetch_add(1, Ordering::SeqCst)
+    aryavarth_testkit::free_port("127.0.0.11")
 }
 
 pub struct Cluster {
@@ -330,4 +325,18 @@ pub async fn wait_caught_up(group: &Group, node: NodeId) {
 
 pub fn role(process: &Process) -> Role {
     process.group().status().leadership.role
+}
+
+#[test]
+fn a_panic_in_a_task_fails_the_test() {
+    aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
+        Runtime::new().unwrap().block_on(async {
+            let cluster = Cluster::on_sockets(1).await;
+            let ignore_panic = async {
+                let task: tokio::task::JoinHandle<()> = tokio::spawn(async { panic!("planted") });
+                task.await.unwrap_err();
+            };
+            cluster.processes[0].run(ignore_panic).await;
+        });
+    });
 }

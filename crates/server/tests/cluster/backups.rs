@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, TestServer};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TestServer, Timeouts};
 use tempfile::TempDir;
 
 /// Pairs of accounts, each in a slot of its own.
@@ -138,9 +138,9 @@ fn fill(cluster: &TestCluster, scratch: &Path) {
 
 /// Checks a backup of a cluster under [`Traffic`], of which so many keys had been removed before it began; returns what it
 /// has.
-fn check(backup: &Path, scratch: &Path, removed: u64) -> BTreeMap<String, String> {
+fn check(backup: &Path, removed: u64) -> BTreeMap<String, String> {
     run(local(backup, &["verify"]));
-    let store = scratch.join(format!("store-{removed}"));
+    let store = backup.with_extension("store");
     run(local(&store, &["restore", backup.to_str().unwrap()]));
     let records = records(&run(local(&store, &["export", "-", "--format", "tsv"])));
     for number in 0..removed {
@@ -166,7 +166,7 @@ fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
 fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
-    let cluster = TestCluster::start(4, 5);
+    let cluster = TestCluster::plan(4, 5).timeouts(Timeouts::Short).begun();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let mut last = BTreeMap::new();
@@ -175,7 +175,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
         let (removed, to) = (traffic.removed(), path(&format!("backup-{round}")));
         back_up(&cluster, round, &to);
         assert_eq!(run(local(&to, &["verify"])).matches("complete").count(), 5);
-        last = check(&to, scratch.path(), removed);
+        last = check(&to, removed);
     }
     assert!(traffic.end() > 0, "no money was moved");
     // Another cluster, with other shards on other nodes, comes to have the same.
@@ -191,7 +191,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     let scratch = TempDir::new().unwrap();
-    let mut cluster = TestCluster::start(3, None);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
@@ -208,7 +208,7 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
         }
         let output = backup.wait_with_output().unwrap();
         assert!(output.status.success(), "round {round}");
-        check(&to, scratch.path(), removed);
+        check(&to, removed);
     }
     traffic.end();
 }
@@ -277,7 +277,7 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     });
     traffic.end();
     let (removed, to) = outrun.expect("no snapshot has ended");
-    check(&to, scratch.path(), removed);
+    check(&to, removed);
     cluster
         .store(0)
         .read_dir()

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually_some};
 use aryavarth_topology::Slot;
 use aryavarth_topology::status::{ClusterStatus, Condition, ShardStatus};
 
@@ -84,7 +84,10 @@ pub fn assert_filled(cluster: &TestCluster, keys: &[String], length: usize) {
 
 #[test]
 fn large_shards_are_split_and_others_are_not() {
-    let mut cluster = TestCluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Medium)
+        .with(&["--balance-period", "2s"])
+        .begun();
     let keys = keys_before(5000, 100);
     fill(&cluster, &keys, 30_000);
     set_for_all(&cluster, "shard-split-size", "1mb");
@@ -106,7 +109,7 @@ fn large_shards_are_split_and_others_are_not() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
-    let cluster = TestCluster::plan(3, None).with(settings).begun();
+    let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(settings).begun();
     let (keys, begun) = (keys_before(5456, 200), Instant::now());
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
     let open = |address: &String| Connection::open(address).unwrap();
@@ -131,7 +134,10 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_fourth_host_takes_its_share_of_uneven_data() {
-    let mut cluster = TestCluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Short)
+        .with(&["--balance-period", "2s"])
+        .begun();
     let load = Load::start(&cluster);
     cluster.add();
     await_measured(&cluster, "the shards are not spread", |status| {
@@ -159,7 +165,7 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
-    let mut cluster = TestCluster::plan(3, None).with(settings);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(settings);
     (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
     let cluster = cluster.begun();
     fill(&cluster, &keys_before(Slot::COUNT, 50), 30_000);

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aryavarth_testkit::{TestCluster, eventually};
+use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::load::Load;
@@ -57,7 +57,8 @@ impl Files {
 }
 
 fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
-    let (cluster, files) = (TestCluster::plan(3, 4), Files(directory.to_owned()));
+    let (cluster, files) =
+        (TestCluster::plan(3, 4).timeouts(Timeouts::Shipped), Files(directory.to_owned()));
     for node in 0..3 {
         files.trust(node, &[authority]);
         files.issue(&cluster, node, authority, valid);
@@ -79,7 +80,7 @@ fn reload(cluster: &TestCluster) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
-    let cluster = TestCluster::plan(4, 4);
+    let cluster = TestCluster::plan(4, 4).timeouts(Timeouts::Shipped);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
         files.trust(node, &[&authority]);

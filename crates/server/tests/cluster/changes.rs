@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Reply, TestCluster};
+use aryavarth_testkit::{Reply, TestCluster, Timeouts};
 use serde_json::Value;
 
 use crate::replicated::{ask, connect, expect, roles, shown};
@@ -63,7 +63,7 @@ fn a_consumer_continues_after_a_restart() {
     let (position, first) = consumer.expect_next();
     assert_eq!(first, "SET user:1 a");
     drop(server);
-    let server = site.start_single(0, KEEP);
+    let mut server = site.start_single(0, KEEP);
     let mut client = connect(&site, 0);
     expect(&mut client, &[("HINCRBY user:2 f 2", "3"), ("SET user:3 c PX 50", "OK")]);
     let later = [(); 5].map(|()| consumer.expect_next().1);
@@ -72,12 +72,12 @@ fn a_consumer_continues_after_a_restart() {
     let options = ["--from", &position, "--limit", "2"];
     assert_eq!(Consumer::start(&site, &options).commands(), ["SET other 1", "DEL user:2"]);
 
-    // A consumer does not delay the end of the server.
+    // A consumer does not delay the end of the server, which would wait 10 seconds for it.
     let begun = std::time::Instant::now();
-    server.signal("-TERM");
+    assert!(server.terminate().unwrap().success() && begun.elapsed().as_secs() < 10);
     let mut set = std::process::Command::new(crate::program());
-    set.arg("--dir").arg(site.store(0)).args(["set", "a", "1", "--lock-timeout", "30s"]);
-    assert!(set.status().unwrap().success() && begun.elapsed().as_secs() < 9);
+    set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]);
+    assert!(set.status().unwrap().success());
 
     // Writes to the directory are not recorded.
     let _server = site.start_single(0, KEEP);
@@ -150,8 +150,10 @@ fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
-    let mut cluster =
-        TestCluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Short)
+        .with(&["--replicated", "--changes-keep", "1h"])
+        .begun();
     let mut consumer = Consumer::start(&cluster, &[]);
     for _ in 0..2 {
         let [leader, ..] = roles(&cluster);
@@ -168,7 +170,7 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
-    let mut cluster = TestCluster::plan(3, None).with(KEEP).begun();
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(KEEP).begun();
     let mut live = Consumer::start(&cluster, &[]);
     count(&cluster, 100);
     cluster.add();
@@ -189,7 +191,7 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
 
 #[test]
 fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
-    let cluster = TestCluster::plan(3, None).with(KEEP).begun();
+    let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(KEEP).begun();
     let shards = |status: &Value| status["shards"].as_array().unwrap().clone();
     cluster.await_status(0, "no shard is split", |status| shards(status).len() > 3);
     count(&cluster, 100);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::TestCluster;
+use aryavarth_testkit::{TestCluster, Timeouts};
 use redis::RedisResult;
 use redis::cluster::{ClusterClient, ClusterClientBuilder, ClusterConnection, cluster_pipe};
 use redis::cluster_read_routing::RandomReplicaStrategy;
@@ -30,7 +30,7 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_finds_its_way_and_a_new_leader() {
-    let mut cluster = TestCluster::start(3, 6);
+    let mut cluster = TestCluster::plan(3, 6).timeouts(Timeouts::Short).begun();
     // In pipelines this client does not follow `MOVED`.
     cluster.await_spread();
     let client = builder(&cluster).build().unwrap();

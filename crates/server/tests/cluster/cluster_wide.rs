@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, TestCluster, eventually, eventually_some};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, eventually_some};
 use serde_json::json;
 
 use crate::replicated::{ask, connect, expect, roles, shown};
@@ -16,9 +16,10 @@ const DIGEST: &str = "f52fbd32b2b3b86f";
 pub fn start(
     settings: &'static [&'static str],
     shards: Option<u16>,
+    timeouts: Timeouts,
 ) -> (TestCluster, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = TestCluster::plan(3, shards).with(settings);
+    let mut cluster = TestCluster::plan(3, shards).timeouts(timeouts).with(settings);
     for node in 0..3 {
         let file = directory.path().join(format!("{node}.acl"));
         std::fs::write(&file, USERS).unwrap();
@@ -57,7 +58,7 @@ pub fn first_connection(cluster: &mut TestCluster, node: usize) -> Connection {
 
 #[test]
 fn a_sharded_cluster_shares_settings_and_users() {
-    let (mut cluster, directory) = start(&[], Some(1));
+    let (mut cluster, directory) = start(&[], Some(1), Timeouts::Medium);
     refuse_what_cannot_be_shared(&cluster);
     assert_eq!(change(&cluster, 1, "CONFIG CLUSTER-SET timeout 200 maxmemory 1gb"), "OK");
     assert_eq!(ask_node(&cluster, 1, "CONFIG GET timeout"), "[timeout 200]");
@@ -184,7 +185,7 @@ fn show_and_end_differences(cluster: &TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
-    let (mut cluster, _directory) = start(&["--replicated"], None);
+    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Short);
     let [leader, follower, absent] = roles(&cluster);
 
     // The node is down during the first cluster-wide change.
@@ -244,7 +245,7 @@ fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_restarted_node_without_a_leader_waits_two_seconds_or_five_with_entries() {
-    let (mut cluster, _directory) = start(&["--replicated"], None);
+    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Shipped);
     for (seconds, login) in [(2, "OK"), (5, REFUSED)] {
         (0..3).for_each(|node| cluster.kill(node));
         let started = Instant::now();

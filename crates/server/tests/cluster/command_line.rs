@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use aryavarth_testkit::{Log, Process, TestCluster, eventually_some, free_port, is_port_free};
+use aryavarth_testkit::{
+    Log, Process, TestCluster, Timeouts, eventually_some, free_port, is_port_free,
+};
 
 /// What a command prints, if it succeeds.
 fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
@@ -32,7 +34,7 @@ fn sorted(text: &str) -> Vec<&str> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
-    let cluster = TestCluster::start(3, 3);
+    let cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let names = || (0..12).map(|number| format!("key:{number}"));
     for (number, name) in names().enumerate() {
@@ -69,7 +71,7 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn of_several_nodes_the_first_that_is_there_is_asked() {
-    let mut cluster = TestCluster::start(3, 3);
+    let mut cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let addresses = cluster.addresses().join(",");
     let run = |words: &[&str]| {
@@ -102,7 +104,7 @@ fn of_several_nodes_the_first_that_is_there_is_asked() {
 
 #[test]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = TestCluster::start(3, 2);
+    let mut cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Medium).begun();
     print(&cluster, 0, &["set", "name", "john"]);
     let (code, said) = cluster.operate(0, &["transfer", "all", &cluster.id(0).to_string()]);
     assert_eq!(code, Some(0), "{said}");
@@ -121,7 +123,7 @@ fn import(cluster: &TestCluster, node: usize, file: &Path) -> Child {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
-    let cluster = TestCluster::start(3, 4);
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     let directory = tempfile::tempdir().unwrap();
     let (file, copy) = (directory.path().join("in.tsv"), directory.path().join("out.tsv"));
     // Some keys come twice: the later value is to stay.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
 use crate::load::Load;
 
@@ -94,7 +94,8 @@ fn let_lead(cluster: &TestCluster, node: usize) {
 
 #[test]
 fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
-    let cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
+    let cluster =
+        TestCluster::plan(3, 4).timeouts(Timeouts::Medium).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);
     let leader = 1;
     let_lead(&cluster, leader);
@@ -128,7 +129,8 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
-    let mut cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster =
+        TestCluster::plan(3, 4).timeouts(Timeouts::Short).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Process, TestCluster, eventually, send_signal};
+use aryavarth_testkit::{Process, TestCluster, Timeouts, eventually, send_signal};
 
 use crate::cluster_wide::ask_node;
-use crate::replicated::{ask, connect, expect, roles, shown, start};
+use crate::replicated::{ask, connect, expect, roles, shown, start, start_with};
 
 struct Source {
     _process: Process,
@@ -43,7 +43,7 @@ fn reply(cluster: &TestCluster, line: &str) -> String {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_follows_across_a_failover_of_its_own() {
-    let (source, mut cluster) = (Source::start(), start());
+    let (source, mut cluster) = (Source::start(), start_with(Timeouts::Short));
     let [leader, follower, _] = roles(&cluster);
     source.ask("RPUSH list a");
     expect(&mut connect(&cluster, leader), &[("SET old 1", "OK")]);
@@ -89,7 +89,8 @@ fn a_move_goes_on_when_the_new_server_elects_a_leader() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_follows_while_a_node_joins() {
-    let (source, mut cluster) = (Source::start(), TestCluster::start(3, None));
+    let (source, mut cluster) =
+        (Source::start(), TestCluster::plan(3, None).timeouts(Timeouts::Short).begun());
     let mut writer = connect(&source.site, 0);
     let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
@@ -122,7 +123,7 @@ fn a_sharded_cluster_follows_while_a_node_joins() {
 
 #[test]
 fn the_data_stays_until_a_snapshot_is_complete() {
-    let mut cluster = start();
+    let mut cluster = start_with(Timeouts::Medium);
     let [leader, follower, _] = roles(&cluster);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let replica_of = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port());
@@ -132,14 +133,22 @@ fn the_data_stays_until_a_snapshot_is_complete() {
         "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$999\r\nREDIS0010",
         "0".repeat(40)
     );
-    let _connections = ["$0\r\n\r\n", &greeting].map(|answer| {
-        let (mut connection, _) = listener.accept().unwrap();
-        connection.read_exact(&mut [0]).unwrap();
-        connection.write_all(answer.as_bytes()).unwrap();
-        connection
-    });
+    listener.set_nonblocking(true).unwrap();
     let info = || ask(&mut connect(&cluster, leader), "INFO replication");
-    eventually("no snapshot arrives", || info().contains("master_sync_in_progress:1"));
+    let mut connections = Vec::new();
+    // The node begins again if an answer is late.
+    eventually("no snapshot arrives", || {
+        if let Ok((mut connection, _)) = listener.accept() {
+            let mut request = [0; 64];
+            let length = connection.read(&mut request).unwrap_or(0);
+            let asks_info = String::from_utf8_lossy(&request[..length]).contains("INFO");
+            let answer = if asks_info { "$0\r\n\r\n" } else { greeting.as_str() };
+            if connection.write_all(answer.as_bytes()).is_ok() {
+                connections.push(connection);
+            }
+        }
+        !connections.is_empty() && info().contains("master_sync_in_progress:1")
+    });
     assert_eq!(ask(&mut connect(&cluster, follower), "GET old"), "1");
     drop(listener);
     cluster.kill(leader);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, eventually, eventually_some, send_signal,
+    Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually, eventually_some, send_signal,
 };
 use tempfile::NamedTempFile;
 
@@ -77,7 +77,7 @@ fn sweep() {
 #[test]
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room() {
-    let cluster = TestCluster::plan(3, 4);
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped);
     let disk = SmallDisk::mount(&cluster.store(1), 192);
     let cluster = cluster.begun();
     let load = Load::start(&cluster);
@@ -85,7 +85,7 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
     for round in 0..2 {
         disk.fill();
         // Until the log has to grow, no client notices.
-        let mut filler = Client::new(cluster.addresses());
+        let mut filler = Client::impatient(cluster.addresses());
         let value = "x".repeat(100_000);
         let before = cluster.has_said(1, "full");
         let begun = Instant::now();
@@ -141,7 +141,7 @@ fn ask_leader(
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
-    let cluster = TestCluster::plan(3, 2);
+    let cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Shipped);
     let disks: Vec<_> = (0..3).map(|node| SmallDisk::mount(&cluster.store(node), 48)).collect();
     let cluster = cluster.begun();
     let mut known = BTreeMap::new();
@@ -226,7 +226,7 @@ impl Drop for Slowness {
 #[test]
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_disk_is_slow() {
-    let cluster = TestCluster::start(3, 4);
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     // A follower in most shards, and the leader of most.

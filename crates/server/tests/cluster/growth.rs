@@ -1,7 +1,7 @@
 //! Clusters that grow, shrink, and refuse.
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster, Timeouts};
 
 use crate::load::Load;
 
@@ -32,7 +32,7 @@ fn await_shards(cluster: &TestCluster, count: usize) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn it_splits_its_shards_while_they_are_written_to() {
-    let mut cluster = TestCluster::start(3, None);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     await_shards(&cluster, 3);
     load.await_more(200);
@@ -50,7 +50,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
-    let mut cluster = TestCluster::start(5, 5);
+    let mut cluster = TestCluster::plan(5, 5).timeouts(Timeouts::Short).begun();
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_whole();
@@ -71,7 +71,7 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_restarts_at_another_address() {
-    let mut cluster = TestCluster::start(3, 1);
+    let mut cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Short).begun();
     cluster.kill(1);
     write_some(&cluster, 0, 10);
     let elsewhere = TestCluster::plan(1, 1);
@@ -99,7 +99,7 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     write_some(&cluster, 0, 100);
     let id = cluster.id(2);
     let named = id.to_string();
@@ -144,7 +144,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let mut one = Connection::open(cluster.address(0)).unwrap();
     let ok = Reply::Simple("OK".to_owned());
@@ -169,7 +169,7 @@ fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let mut other = Connection::open(cluster.address(1)).unwrap();
     let mut keys = (0..).map(|number| format!("key:{number}"));

@@ -10,7 +10,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
 use crate::replicated::{self, ask, connect, expect, roles, shown};
 
@@ -147,18 +147,18 @@ fn restart_all(mut cluster: TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
-    restart_all(replicated::start());
+    restart_all(replicated::start_with(Timeouts::Short));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
-    restart_all(TestCluster::plan(3, 2).with(FORWARDING).begun());
+    restart_all(TestCluster::plan(3, 2).timeouts(Timeouts::Short).with(FORWARDING).begun());
 }
 
 #[test]
 fn running_scripts_are_refused_also_through_a_follower() {
-    let cluster = replicated::start();
+    let cluster = replicated::start_for_endless_scripts();
     let [leader, follower, next] = roles(&cluster);
     let endless = vec!["EVAL", "redis.call('INCR', 'n') while true do end", "1", "n"];
     let mut client = connect(&cluster, follower);

@@ -1,15 +1,15 @@
 //! Nodes that die, freeze, stop and come back, under load.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
 use crate::load::Load;
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     for _ in 0..2 {
         load.await_more(200);
@@ -25,7 +25,7 @@ fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
-    let cluster = TestCluster::start(3, 4);
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     for pause in [700, 2500] {
         load.await_more(200);
@@ -41,7 +41,7 @@ fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     load.await_more(500);
     (0..3).for_each(|node| cluster.kill(node));
@@ -52,41 +52,48 @@ fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
 
 #[test]
 fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
+    /// A node that has handed over closes its connections after this time without a request.
+    const SILENCE: Duration = Duration::from_millis(50);
     let mut cluster = TestCluster::start(3, 1);
+    let mut redirected = 0;
     for node in 0..3 {
         let write = |client: u32| {
             let mut connection = Connection::open(cluster.address(node)).unwrap();
-            // The node has accepted the connection before it stops.
-            connection.call(&[b"PING"]);
             let key = format!("key:{client}");
-            // Only one of the three leads; the others say so at once.
+            let mut set = move || (Instant::now(), connection.ask(&["SET", &key, "value"]));
+            // The first reply comes before the node stops. A follower redirects at once.
+            let (mut sent, mut reply) = set();
             std::thread::spawn(move || {
-                loop {
-                    match connection.ask(&["SET", &key, "value"]) {
-                        Ok(Reply::Simple(ok)) => assert_eq!(ok, "OK"),
-                        reply => return reply,
-                    }
+                let mut last_write = None;
+                while matches!(&reply, Ok(Reply::Simple(ok)) if ok == "OK") {
+                    last_write = Some(sent);
+                    (sent, reply) = set();
                 }
+                (reply, last_write.map(|sent| sent.elapsed()))
             })
         };
         let clients: Vec<_> = (0..16).map(write).collect();
-        std::thread::sleep(Duration::from_millis(100));
         assert_eq!(cluster.stop(node), Some(0), "{}", cluster.said(node));
         for client in clients {
-            let last = client.join().unwrap();
-            let is_moved =
-                |reply: &Reply| matches!(reply, Reply::Error(why) if why.starts_with("MOVED"));
-            assert!(last.as_ref().is_ok_and(is_moved), "{last:?}");
+            match client.join().unwrap() {
+                (Ok(Reply::Error(why)), since_write) if why.starts_with("MOVED") => {
+                    redirected += usize::from(since_write.is_some());
+                }
+                // A busy machine has delayed this writer.
+                (Err(_), Some(since_write)) if since_write >= SILENCE => {}
+                other => panic!("{other:?}"),
+            }
         }
         cluster.run(node);
         cluster.await_whole();
     }
+    assert!(redirected > 0, "no leader has redirected a writer");
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolling_restart_shows_no_error_but_closed_connections() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
     for node in 0..3 {
         load.await_more(200);

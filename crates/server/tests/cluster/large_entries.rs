@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
 use crate::replicated::{ask, expect};
 
@@ -50,7 +50,7 @@ fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
-    let cluster = TestCluster::start(3, 4);
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
     cluster.await_spread();
     pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");

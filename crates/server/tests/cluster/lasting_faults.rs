@@ -5,11 +5,15 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Network, Weather};
-use aryavarth_testkit::{Connection, TestCluster, eventually};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 
 use crate::replicated::{ask, connect, roles, shown};
 
 const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121"];
+
+fn start_on(network: Network) -> TestCluster {
+    TestCluster::plan(3, None).timeouts(Timeouts::Shipped).with(REPLICATED).on(network).begun()
+}
 
 /// The reply to a write of 3 kB.
 fn write(cluster: &TestCluster, node: usize) -> String {
@@ -42,7 +46,7 @@ fn is_ready(cluster: &TestCluster, node: usize) -> bool {
 #[test]
 #[ignore = "needs root"]
 fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
-    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = start_on(Network::new(3));
     let [leader, follower, _] = roles(&cluster);
     cluster.network().set_mtu(leader, 1_400);
     let begun = Instant::now();
@@ -59,7 +63,7 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
 #[test]
 #[ignore = "needs root"]
 fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
-    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = start_on(Network::new(3));
     let [leader, one, other] = roles(&cluster);
     let mut connection = connect(&cluster, leader);
     cluster.network().part(&[(leader, one)]);
@@ -73,7 +77,7 @@ fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
 #[test]
 #[ignore = "needs root"]
 fn a_follower_without_a_link_to_its_leader_is_not_ready() {
-    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = start_on(Network::new(3));
     // One of the two leads the meta group, or the leader does.
     for place in [1, 2] {
         let roles = roles(&cluster);
@@ -90,8 +94,7 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
 }
 
 fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
-    let mut cluster =
-        TestCluster::plan(3, None).with(REPLICATED).on(Network::with_lines(3)).begun();
+    let mut cluster = start_on(Network::with_lines(3));
     await_write(&cluster, 0);
     (0..3).for_each(|node| cluster.kill(node));
     cluster.network().lines.as_ref().unwrap().set_all(Weather::Late(round_trip / 2));

@@ -11,6 +11,8 @@ use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use parking_lot::Mutex;
 
+use crate::balance::insist;
+
 /// Clients that follow redirects. Beside them, each node has one that stays with it.
 const CLIENTS: u64 = 6;
 /// Keys that are set, removed and claimed.
@@ -66,14 +68,18 @@ pub struct Load {
 impl Load {
     pub fn start(cluster: &TestCluster) -> Load {
         let mut clients: Vec<Client> =
-            (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect();
+            (0..CLIENTS).map(|_| Client::impatient(cluster.addresses())).collect();
         clients.extend(cluster.addresses().into_iter().map(Client::of));
         Load::of(cluster, clients, Duration::from_millis(2))
     }
 
     /// Only the clients that follow redirects, with a pause after each request.
     pub fn light(cluster: &TestCluster, pause: Duration) -> Load {
-        Load::of(cluster, (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect(), pause)
+        Load::of(
+            cluster,
+            (0..CLIENTS).map(|_| Client::impatient(cluster.addresses())).collect(),
+            pause,
+        )
     }
 
     fn of(cluster: &TestCluster, clients: Vec<Client>, pause: Duration) -> Load {
@@ -163,10 +169,7 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
         };
         let mut waited = Waited::begin();
         loop {
-            let led = read(&mut || match client.ask(&["GET", key]) {
-                Outcome::Answered(reply) => reply,
-                other => panic!("{key}: {other:?}"),
-            });
+            let led = read(&mut || insist(&mut client, &["GET", key]));
             match read(&mut || replica.ask(&["GET", key]).unwrap()) {
                 // In a cluster of three each node has all, unless it has just been stopped by something.
                 Reply::Error(error)

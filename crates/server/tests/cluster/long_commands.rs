@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Reply, TestCluster, eventually};
+use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually};
 
 /// Keys in different quarters of the slots, so that splits move some of them.
 const LISTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -65,7 +65,7 @@ impl Work {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
-    let mut cluster = TestCluster::start(3, None);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
     let (work, mut threads) = (Arc::new(Work::default()), Vec::new());
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
     for (list, key) in LISTS.into_iter().enumerate() {

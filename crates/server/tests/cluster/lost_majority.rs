@@ -1,6 +1,6 @@
 //! `aryavarth cluster recover` after two of three nodes are lost.
 
-use aryavarth_testkit::{TestCluster, eventually};
+use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
 use crate::replicated::{self, ask, connect};
 
@@ -52,12 +52,18 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
 
 #[test]
 fn a_sharded_cluster_continues_from_its_last_node() {
-    recover(TestCluster::plan(3, None).with(&["--routing", "forward"]).begun(), |_| ());
+    recover(
+        TestCluster::plan(3, None)
+            .timeouts(Timeouts::Short)
+            .with(&["--routing", "forward"])
+            .begun(),
+        |_| (),
+    );
 }
 
 #[test]
 fn a_replicated_server_continues_from_a_node_that_was_restarted() {
-    recover(replicated::start(), |cluster| {
+    recover(replicated::start_with(Timeouts::Short), |cluster| {
         cluster.kill(0);
         cluster.run(0);
     });

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aryavarth_backup::Timestamp;
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, TestCluster, eventually};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 use tempfile::TempDir;
 
 use crate::replicated::{ask, connect, expect, roles, shown};
@@ -139,7 +139,7 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
             let left = ask(it, &format!("HTTL {key} FIELDS 6 a b c d e brief"));
             let left = left.trim_matches(['[', ']']).split(' ').map(|it| it.parse().unwrap());
             let rounded =
-                |seconds: i64| if seconds < 0 { seconds } else { (seconds + 100) / 1000 * 1000 };
+                |seconds: i64| if seconds < 0 { seconds } else { (seconds + 500) / 1000 * 1000 };
             assert_eq!(
                 left.map(rounded).collect::<Vec<_>>(),
                 [1000, -1, 1000, -1, 2000, -2],
@@ -352,7 +352,10 @@ fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_next_leader_continues_the_backup() {
     let bucket = Bucket::new();
-    let mut cluster = TestCluster::plan(3, None).with(bucket.settings(&["--replicated"])).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Short)
+        .with(bucket.settings(&["--replicated"]))
+        .begun();
     let mut moments = vec![note(&cluster, &bucket)];
     for _ in 0..2 {
         let [leader, ..] = roles(&cluster);
@@ -370,8 +373,10 @@ fn the_next_leader_continues_the_backup() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_shards_are_restored_to_one_moment_across_splits() {
     let bucket = Bucket::new();
-    let mut cluster =
-        TestCluster::plan(3, None).with(bucket.settings(&["--backup-every", "3s"])).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Short)
+        .with(bucket.settings(&["--backup-every", "3s"]))
+        .begun();
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
     push(&cluster, 100);

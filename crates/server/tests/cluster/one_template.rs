@@ -3,11 +3,11 @@
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
 
 /// Three nodes with the addresses of all, before any has started.
 fn template() -> TestCluster {
-    let mut cluster = TestCluster::plan(3, None);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
     cluster.set_join(Some(peers.join(",")));
     cluster

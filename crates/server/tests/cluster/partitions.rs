@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::Network;
-use aryavarth_testkit::{Connection, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
 use crate::load::Load;
 
@@ -34,7 +34,7 @@ fn assert_silent(cluster: &TestCluster, node: usize) {
 #[ignore = "needs root"]
 fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
     let network = Network::new(3);
-    let cluster = TestCluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     let chief = cluster.chief();
@@ -59,7 +59,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
     let network = Network::new(3);
-    let cluster = TestCluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     // The others receive nothing from it, and it receives their messages.
@@ -82,7 +82,7 @@ fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
 #[ignore = "needs root"]
 fn a_node_leads_if_a_majority_receives_its_messages() {
     let network = Network::new(5);
-    let cluster = TestCluster::plan(5, 2).on(network).begun();
+    let cluster = TestCluster::plan(5, 2).timeouts(Timeouts::Shipped).on(network).begun();
     let reply =
         Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REPLICATION-FACTOR", "5"]);
     assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));

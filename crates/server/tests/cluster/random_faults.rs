@@ -9,8 +9,8 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aryavarth_testkit::TestCluster;
 use aryavarth_testkit::cluster::{Network, Weather};
+use aryavarth_testkit::{TestCluster, Timeouts};
 use fastrand::Rng;
 
 use crate::full_and_slow_disks::{Slowness, SmallDisk};
@@ -87,7 +87,7 @@ struct Victim {
 impl Victim {
     fn new(nodes: usize) -> Victim {
         let network = Network::with_lines(nodes);
-        let cluster = TestCluster::plan(nodes, 4).on(network);
+        let cluster = TestCluster::plan(nodes, 4).timeouts(Timeouts::Shipped).on(network);
         let disk = SmallDisk::mount(&cluster.store(nodes - 1), 192);
         Victim { cluster: cluster.begun(), disk, slow: None, nodes }
     }

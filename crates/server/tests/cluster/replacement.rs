@@ -3,7 +3,9 @@
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, TestCluster, eventually, send_signal};
+use aryavarth_testkit::{
+    Connection, TestCluster, Timeouts, eventually, eventually_some, send_signal,
+};
 
 use crate::replicated::{self, connect, expect, roles, shown};
 
@@ -92,7 +94,11 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
 
 #[test]
 fn a_replicated_server_loses_its_leader() {
-    survives(replicated::start(), |cluster| roles(cluster)[0], &["removing", "moving"]);
+    survives(
+        replicated::start_with(Timeouts::Medium),
+        |cluster| roles(cluster)[0],
+        &["removing", "moving"],
+    );
 }
 
 #[test]
@@ -100,7 +106,11 @@ fn a_replicated_server_loses_its_leader() {
 fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
-    survives(TestCluster::start(3, None), |_| next.replace(next.get() + 1) % 3, &phases);
+    survives(
+        TestCluster::plan(3, None).timeouts(Timeouts::Short).begun(),
+        |_| next.replace(next.get() + 1) % 3,
+        &phases,
+    );
 }
 
 #[test]
@@ -110,9 +120,21 @@ fn a_backup_of_several_shards_fails_if_the_data_is_replaced_meanwhile() {
     (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
     let target = directory.path().join("backup");
     let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
-    let backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("no backup begins", || cluster.has_said(0, "backup of a shard started") > 0);
-    send_signal(&backup.id().to_string(), "-STOP");
+    command.stdout(Stdio::null()).stderr(Stdio::piped());
+    let started = || cluster.has_said(0, "backup of a shard started");
+    let backup = eventually_some("each backup ends before it is paused", || {
+        let (before, mut backup) = (started(), command.spawn().unwrap());
+        eventually("no backup begins", || started() > before);
+        send_signal(&backup.id().to_string(), "-STOP");
+        if started() < before + 8 {
+            return Some(backup);
+        }
+        // This thread was late: the backup may have read all shards.
+        send_signal(&backup.id().to_string(), "-CONT");
+        assert!(backup.wait().unwrap().success());
+        std::fs::remove_dir_all(&target).unwrap();
+        None
+    });
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     send_signal(&backup.id().to_string(), "-CONT");
     let said = String::from_utf8(backup.wait_with_output().unwrap().stderr).unwrap();

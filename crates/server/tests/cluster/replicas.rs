@@ -1,6 +1,6 @@
 //! A replica follows the replicated server by `PSYNC`. A single server takes the place of the Redis.
 
-use aryavarth_testkit::{Connection, Process, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Process, TestCluster, Timeouts, eventually};
 
 use crate::replicated::{ask, connect, expect, roles, shown, start};
 
@@ -91,8 +91,10 @@ fn a_replica_gets_the_writes_of_every_leader() {
 
 #[test]
 fn a_replica_resumes_from_the_change_stream_of_each_leader() {
-    let mut cluster =
-        TestCluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
+    let mut cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Medium)
+        .with(&["--replicated", "--changes-keep", "1h"])
+        .begun();
     let [leader, next, last] = roles(&cluster);
     let replica = Replica::of(&cluster, last);
     expect(&mut connect(&cluster, leader), &[("RPUSH list first", "1"), ("WAIT 3 0", "3")]);

@@ -4,14 +4,23 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually};
 
 use crate::load::Load;
 
 const REPLICATED: &[&str] = &["--replicated"];
 
 pub fn start() -> TestCluster {
-    TestCluster::plan(3, None).with(REPLICATED).begun()
+    start_with(Timeouts::Long)
+}
+
+pub fn start_with(timeouts: Timeouts) -> TestCluster {
+    TestCluster::plan(3, None).timeouts(timeouts).with(REPLICATED).begun()
+}
+
+/// No script ends because it has run too long.
+pub fn start_for_endless_scripts() -> TestCluster {
+    TestCluster::plan(3, None).with(&["--replicated", "--busy-reply-threshold", "3600000"]).begun()
 }
 
 pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
@@ -188,6 +197,7 @@ fn a_deposed_leader_closes_the_connections_of_its_clients() {
     expect(&mut clients[1], &[("SUBSCRIBE news", "[subscribe news 1]")]);
     expect(&mut clients[2], &[("SET a 1", "OK")]);
     clients[2].send(&["BLPOP", "jobs", "0"]).unwrap();
+    eventually("no client waits", || connect(&cluster, leader).info("blocked_clients") == "1");
     expect(&mut clients[3], &[("WATCH a", "OK")]);
     let (code, said) = cluster.operate(leader, &["transfer", cluster.address(next)]);
     assert_eq!(code, Some(0), "{said}");
@@ -214,7 +224,7 @@ fn after_shutdown_has_returned_another_node_leads() {
 
 #[test]
 fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
-    let mut cluster = start();
+    let mut cluster = start_with(Timeouts::Medium);
     let load = Load::start(&cluster);
     load.await_more(200);
     let [leader, ..] = roles(&cluster);
@@ -365,7 +375,7 @@ fn a_backup_is_made_and_restored_through_a_follower() {
 
 #[test]
 fn a_script_is_killed_through_the_follower_at_which_it_began() {
-    let cluster = start();
+    let cluster = start_for_endless_scripts();
     let [_, follower, _] = roles(&cluster);
     let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
     // The first one runs on the follower, the second one on the leader.

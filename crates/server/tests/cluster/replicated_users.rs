@@ -1,6 +1,6 @@
 //! A replicated server has one set of users and settings, which plain `ACL` and `CONFIG SET` change.
 
-use aryavarth_testkit::{Connection, TestCluster, eventually};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 
 use crate::cluster_wide::{REFUSED, ask_node, change, first_connection, start};
 use crate::replicated::{ask, connect, expect, roles};
@@ -30,7 +30,7 @@ fn transaction(connection: &mut Connection, lines: &[&str]) -> String {
 
 #[test]
 fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
-    let (mut cluster, _directory) = start(&["--replicated"], None);
+    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Medium);
     let [leader, follower, other] = roles(&cluster);
     let steps = [
         ("CONFIG SET requirepass old", "OK"),
@@ -74,7 +74,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
 fn settings_change_together_and_in_transactions_but_those_of_a_machine_stay_there() {
     let directory = tempfile::tempdir().unwrap();
     let file = |node: usize| directory.path().join(format!("{node}.toml"));
-    let mut cluster = TestCluster::plan(3, None).with(&["--replicated"]);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(&["--replicated"]);
     for node in 0..3 {
         std::fs::write(file(node), "timeout = 100\n").unwrap();
         cluster.configure(node, &["--config", file(node).to_str().unwrap()]);
@@ -133,7 +133,7 @@ fn change_in_transactions(cluster: &TestCluster, node: usize) {
 
 #[test]
 fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
-    let (mut cluster, directory) = start(&["--replicated"], None);
+    let (mut cluster, directory) = start(&["--replicated"], None, Timeouts::Medium);
     let file = |node: usize| directory.path().join(format!("{node}.acl"));
     let read = |node| std::fs::read_to_string(file(node)).unwrap();
     let [leader, follower, absent] = roles(&cluster);
@@ -163,7 +163,7 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn deleted_users_take_no_room_and_stay_deleted() {
-    let (mut cluster, _directory) = start(&["--replicated"], None);
+    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Short);
     let [leader, follower, _] = roles(&cluster);
     let names: String = (0..3000).map(|number| format!(" temporary-{number}")).collect();
     let mut bob = pinned(&cluster, follower, "bob old");
@@ -179,7 +179,7 @@ fn deleted_users_take_no_room_and_stay_deleted() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
-    let mut cluster = TestCluster::plan(2, None).with(&["--replicated"]);
+    let mut cluster = TestCluster::plan(2, None).timeouts(Timeouts::Short).with(&["--replicated"]);
     cluster.run(0);
     cluster.await_whole();
     assert_eq!(change(&cluster, 0, "CONFIG SET requirepass hunter2 timeout 200"), "OK");
@@ -197,7 +197,7 @@ fn a_new_node_gets_the_users_and_closes_earlier_connections() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_lost_when_many_clients_create_users() {
-    let (cluster, _directory) = start(&["--replicated"], None);
+    let (cluster, _directory) = start(&["--replicated"], None, Timeouts::Long);
     std::thread::scope(|scope| {
         for client in 0..8 {
             let mut connection = connect(&cluster, client % 3);

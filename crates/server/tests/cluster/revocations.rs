@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Network;
-use aryavarth_testkit::{TIMEOUT, TestCluster, eventually, free_port};
+use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts, eventually, free_port};
 
 use crate::cluster_wide::{REFUSED, ask_node, change};
 use crate::replicated::{ask, connect, expect, roles};
@@ -107,7 +107,11 @@ fn a_revocation_ends_each_kind_of_connection_on_each_node() {
 #[test]
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
-    let cluster = TestCluster::plan(3, None).with(&["--replicated"]).on(Network::new(3)).begun();
+    let cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Shipped)
+        .with(&["--replicated"])
+        .on(Network::new(3))
+        .begun();
     let [leader, follower, other] = roles(&cluster);
     assert_eq!(change(&cluster, leader, CREATE), "OK");
     let pairs = [(follower, leader), (follower, other)];

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aryavarth_testkit::{TestCluster, eventually};
+use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
 use crate::load::Load;
 
@@ -35,7 +35,7 @@ fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     let load = Load::start(&cluster);
     put_back(&mut cluster, 1, &load);
     let mut serve = cluster.serve(&cluster.store(1), cluster.address(1), cluster.peer(1));
@@ -54,7 +54,7 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     let write = |cluster: &TestCluster, name: &str| {
         for number in 0..200 {
             let key = format!("{name}:{number}");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
 /// The codes that redis-py, go-redis and ioredis handle without their callers.
 const HANDLED: [&str; 5] = ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING"];
@@ -17,7 +17,7 @@ fn is_handled(error: &str) -> bool {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_script_that_a_shutdown_ends_can_be_sent_again() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let leads = |key: &String| {
         let reply = Connection::open(cluster.address(1)).unwrap().ask(&["GET", key]).unwrap();
@@ -40,7 +40,7 @@ fn a_script_that_a_shutdown_ends_can_be_sent_again() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn commands_about_all_keys_are_answered_during_rolling_restarts() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     cluster.await_spread();
     let stop = Arc::new(AtomicBool::new(false));
     let clients = cluster.addresses().into_iter().map(|address| {

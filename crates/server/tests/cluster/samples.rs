@@ -18,9 +18,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aryavarth::KvStore;
-use aryavarth_testkit::Connection;
-use aryavarth_testkit::TestCluster;
 use aryavarth_testkit::cluster::Client;
+use aryavarth_testkit::{Connection, TestCluster, Timeouts};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::all_types::{ask, without_deadlines};
@@ -49,8 +48,10 @@ impl Shape {
     fn plan(self) -> TestCluster {
         match self {
             Shape::Single => TestCluster::plan(1, None),
-            Shape::Replicated => TestCluster::plan(NODES, None).with(&["--replicated"]),
-            Shape::Sharded => TestCluster::plan(NODES, 2),
+            Shape::Replicated => {
+                TestCluster::plan(NODES, None).timeouts(Timeouts::Medium).with(&["--replicated"])
+            }
+            Shape::Sharded => TestCluster::plan(NODES, 2).timeouts(Timeouts::Medium),
         }
     }
 
@@ -145,9 +146,11 @@ fn the_library_reads_the_checkpoint_and_the_dictionaries() {
 
 fn check_nodes(shape: Shape) {
     for release in releases() {
-        let site = shape.plan();
+        let mut site = shape.plan();
         unpack(&release.join(shape.sample()), &site);
-        let site = site.begun();
+        // All at once: a node that starts alone waits for the others before it serves.
+        (0..NODES).for_each(|node| site.start_process(node));
+        site.await_whole();
         check_contents(&release, &site, shape);
         for address in site.addresses() {
             check_user(&address);

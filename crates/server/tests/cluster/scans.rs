@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
 
 const KEYS: usize = 60;
 
 fn filled() -> TestCluster {
-    let cluster = TestCluster::start(3, 2);
+    let cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Medium).begun();
     let mut client = Client::new(cluster.addresses());
     for key in (0..KEYS).map(|number| format!("key:{number}")) {
         eventually(&key, || {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, eventually, eventually_some,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, eventually_some,
 };
 
 use crate::replicated::{self, ask, connect, expect, roles, shown};
@@ -45,7 +45,7 @@ fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
-    let mut cluster = replicated::start();
+    let mut cluster = replicated::start_with(Timeouts::Short);
     fill(&cluster);
     let [leader, behind, third] = roles(&cluster);
     assert_eq!(answer(&cluster, behind, COUNT), "[90]");
@@ -99,7 +99,8 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
 
 #[test]
 fn shards_answer_as_a_single_server() {
-    let (cluster, server) = (TestCluster::start(3, 3), TestServer::new().start());
+    let (cluster, server) =
+        (TestCluster::plan(3, 3).timeouts(Timeouts::Medium).begun(), TestServer::new().start());
     let mut single = server.client();
     (0..BOOKS).map(book).chain([CREATE.to_owned()]).for_each(|line| _ = ask(&mut single, &line));
     cluster.await_spread();
@@ -135,7 +136,7 @@ fn shards_answer_as_a_single_server() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
-    let mut cluster = TestCluster::start(3, None);
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
     fill(&cluster);
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();

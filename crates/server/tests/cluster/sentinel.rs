@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some, free_port};
+use aryavarth_testkit::{
+    Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
+};
 
 use crate::replicated::{ask, connect, expect};
 
@@ -15,8 +17,8 @@ struct Watched {
 }
 
 impl Watched {
-    fn start(count: usize, settings: &'static [&'static str]) -> Watched {
-        let mut cluster = TestCluster::plan(count, None).with(settings);
+    fn start(count: usize, settings: &'static [&'static str], timeouts: Timeouts) -> Watched {
+        let mut cluster = TestCluster::plan(count, None).timeouts(timeouts).with(settings);
         let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
         let mut sentinels = Vec::new();
         for node in 0..count {
@@ -84,7 +86,7 @@ fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
-    let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"]);
+    let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
     // On a busy machine, the leadership may move by itself. So the test relies only on this: a
     // node that was killed is replaced, and the last switch leads to the node that is named.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
@@ -132,7 +134,7 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
 
 #[test]
 fn every_node_lists_the_others_also_one_without_a_replica() {
-    let watched = Watched::start(4, &[]);
+    let watched = Watched::start(4, &[], Timeouts::Long);
     let all_but = |addresses: &[String], node: usize| -> BTreeSet<String> {
         addresses.iter().filter(|it| **it != addresses[node]).cloned().collect()
     };
@@ -153,7 +155,7 @@ fn every_node_lists_the_others_also_one_without_a_replica() {
 #[test]
 fn idle_connections_make_room_and_the_password_is_checked() {
     let settings = &["--sentinel-maxclients", "3", "--sentinel-password", "secret"];
-    let mut watched = Watched::start(1, settings);
+    let mut watched = Watched::start(1, settings, Timeouts::Long);
     let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
     let mut known = watched.connect(0);
     // The last ones are delayed.
@@ -177,7 +179,7 @@ fn idle_connections_make_room_and_the_password_is_checked() {
 #[test]
 fn a_user_with_the_permission_hands_the_leadership_over() {
     const FAILOVER: &str = "SENTINEL FAILOVER mymaster";
-    let watched = Watched::start(3, &[]);
+    let watched = Watched::start(3, &[], Timeouts::Long);
     let hand_over = |client: &mut Connection| {
         let old = watched.await_leader(&[0, 1, 2]);
         expect(client, &[(FAILOVER, "OK")]);
@@ -220,7 +222,7 @@ fn a_user_with_the_permission_hands_the_leadership_over() {
 
 #[test]
 fn a_lone_node_refuses_a_failover() {
-    let watched = Watched::start(1, &[]);
+    let watched = Watched::start(1, &[], Timeouts::Long);
     watched.await_leader(&[0]);
     let reply = ask(&mut watched.connect(0), "SENTINEL FAILOVER mymaster");
     assert!(reply.starts_with("NOGOODSLAVE"), "{reply}");

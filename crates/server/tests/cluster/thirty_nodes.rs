@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Network};
-use aryavarth_testkit::{TIMEOUT, TestCluster};
+use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
 use aryavarth_topology::Slot;
 
 use crate::balance::{
@@ -22,7 +22,7 @@ const LAST_NODES: usize = 6;
 const KEYS: usize = 10_000;
 const VALUE_LENGTH: usize = 1000;
 /// The nodes share a few cores.
-const SETTINGS: &[&str] = &["--io-threads", "1", "--cluster-timeout", "5s"];
+const SETTINGS: &[&str] = &["--io-threads", "1"];
 /// Between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(800);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(1200);
@@ -32,8 +32,11 @@ const REST: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
-    let mut cluster =
-        TestCluster::plan(NODES, None).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
+    let mut cluster = TestCluster::plan(NODES, None)
+        .timeouts(Timeouts::Medium)
+        .on(Network::new(NODES))
+        .with(SETTINGS)
+        .losing_after("30s");
     for node in 0..NODES {
         cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
     }
@@ -49,7 +52,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let load = Load::light(&cluster, PAUSE);
     let (stop, stopped) = mpsc::channel::<()>();
     let (acknowledge, acknowledged) = mpsc::channel();
-    let mut client = Client::new(cluster.addresses());
+    let mut client = Client::impatient(cluster.addresses());
     // Writes new keys, which reach all shards.
     let writer = cluster.spawn(move || {
         let goes_on = |_: &u64| stopped.recv_timeout(PAUSE / 4) == Err(RecvTimeoutError::Timeout);

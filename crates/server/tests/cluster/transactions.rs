@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
 /// Keys that each transaction writes.
 const KEYS: usize = 32;
@@ -91,7 +91,7 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
-    let cluster = TestCluster::start(3, 1);
+    let cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Short).begun();
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use aryavarth_testkit::TestCluster;
 use aryavarth_testkit::cluster::{Network, Weather};
+use aryavarth_testkit::{TestCluster, Timeouts};
 
 use crate::load::Load;
 
@@ -13,7 +13,7 @@ const BOUND: Duration = Duration::from_secs(20);
 #[ignore = "needs root"]
 fn slow_lossy_and_breaking_lines_cost_time_only() {
     let network = Network::with_lines(3);
-    let cluster = TestCluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();
@@ -35,7 +35,7 @@ fn slow_lossy_and_breaking_lines_cost_time_only() {
 #[ignore = "needs root"]
 fn the_others_go_on_when_lines_die_in_one_direction() {
     let network = Network::with_lines(3);
-    let cluster = TestCluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();
@@ -63,7 +63,7 @@ fn the_others_go_on_when_lines_die_in_one_direction() {
 #[ignore = "needs root"]
 fn bits_that_were_turned_on_the_way_are_noticed() {
     let network = Network::with_lines(3);
-    let cluster = TestCluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();

@@ -3,7 +3,7 @@
 //! The old release is this build with a lower cluster version. `samples.rs` tests the files of real releases.
 
 use aryavarth_testkit::cluster::Client;
-use aryavarth_testkit::{TIMEOUT, TestCluster};
+use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
 use aryavarth_topology::ClusterVersion;
 
 use crate::all_types::{contents, fill};
@@ -136,13 +136,13 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::plan(3, 3));
+    upgrade_go_back_and_finalize(TestCluster::plan(3, 3).timeouts(Timeouts::Short));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::plan(3, None).with(&[
+    upgrade_go_back_and_finalize(TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&[
         "--replicated",
         "--changes-keep",
         "1h",

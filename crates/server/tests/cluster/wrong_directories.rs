@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aryavarth_testkit::{Connection, Log, Process, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Log, Process, TestCluster, Timeouts, eventually};
 
 use crate::load::Load;
 use crate::replicated::{ask, connect, shown};
@@ -35,7 +35,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
     let load = Load::start(&cluster);
     load.await_more(300);
     cluster.kill(1);
@@ -69,7 +69,7 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
 
 #[test]
 fn two_processes_are_not_one_node() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     let load = Load::start(&cluster);
     load.await_more(300);
     assert_eq!(cluster.stop(2), Some(0), "{}", cluster.said(2));
@@ -87,7 +87,7 @@ fn two_processes_are_not_one_node() {
 
 #[test]
 fn a_node_of_another_cluster_is_ignored() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     let mut other = TestCluster::start(1, 4);
     let load = Load::start(&cluster);
     load.await_more(300);
@@ -149,7 +149,7 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
 
 #[test]
 fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_later() {
-    let mut cluster = TestCluster::start(3, 4);
+    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     // No node can admit another.
     (1..3).for_each(|node| cluster.kill(node));
     let elsewhere = TestCluster::plan(1, 4);
@@ -169,7 +169,7 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
 
 #[test]
 fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
-    let places = TestCluster::plan(4, None);
+    let places = TestCluster::plan(4, None).timeouts(Timeouts::Medium);
     let node = |at: usize, words: &[&str]| {
         let mut command = places.serve(&places.store(at), places.address(at), places.peer(at));
         command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words);

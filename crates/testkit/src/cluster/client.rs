@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::connection::Connection;
 use crate::reply::Reply;
+use crate::wait::TIMEOUT;
 use crate::watch::check_processes;
 
-/// Timeout for finding a node that answers.
+/// How long an impatient client searches for a node that answers.
 const SEARCH: Duration = Duration::from_secs(15);
 
 /// Which nodes a client asks.
@@ -32,24 +33,39 @@ pub enum Outcome {
 /// A client that searches for a node that answers.
 pub struct Client {
     habit: Habit,
+    open: fn(&str) -> io::Result<Connection>,
+    search: Duration,
     addresses: Vec<String>,
     next: usize,
     connection: Option<(String, Connection)>,
 }
 
 impl Client {
+    /// A client that waits for slow nodes.
     pub fn new(addresses: Vec<String>) -> Client {
-        Client { habit: Habit::Follows, addresses, next: 0, connection: None }
+        Client {
+            habit: Habit::Follows,
+            open: Connection::open,
+            search: TIMEOUT,
+            addresses,
+            next: 0,
+            connection: None,
+        }
     }
 
-    /// A client of one node.
+    /// A client that leaves a silent node after a few seconds, as the node may be frozen or cut off.
+    pub fn impatient(addresses: Vec<String>) -> Client {
+        Client { open: Connection::probe, search: SEARCH, ..Client::new(addresses) }
+    }
+
+    /// An impatient client of one node.
     pub fn of(address: String) -> Client {
-        Client { habit: Habit::Stays, ..Client::new(vec![address]) }
+        Client { habit: Habit::Stays, ..Client::impatient(vec![address]) }
     }
 
     fn connect(&mut self, address: &str) -> io::Result<&mut Connection> {
         if self.connection.as_ref().is_none_or(|(known, _)| known != address) {
-            self.connection = Some((address.to_owned(), Connection::probe(address)?));
+            self.connection = Some((address.to_owned(), (self.open)(address)?));
         }
         Ok(&mut self.connection.as_mut().unwrap().1)
     }
@@ -61,7 +77,7 @@ impl Client {
             Some((address, _)) => address.clone(),
             None => self.another(),
         };
-        while since.elapsed() < SEARCH {
+        while since.elapsed() < self.search {
             match self.connect(&address).map(|connection| connection.ask(words)) {
                 // The request was not sent.
                 Err(_) => {

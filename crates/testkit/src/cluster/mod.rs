@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -34,11 +33,18 @@ struct Site {
     process: Option<Process>,
 }
 
-/// On a busy machine, an unoptimised node may be silent for seconds, which would cause elections that
-/// no test expects. Ignored tests measure the default timeouts, and need a quiet machine.
-fn cluster_timeout() -> Duration {
-    let runs_ignored = std::env::args().any(|it| it == "--ignored" || it == "--include-ignored");
-    Duration::from_secs(if runs_ignored { 1 } else { 4 })
+/// The `cluster-timeout` of the nodes, in seconds. A leader that is silent for half of it stays.
+/// A failover takes up to twice as long, and the balancer waits three times as long.
+#[derive(Clone, Copy, Debug)]
+pub enum Timeouts {
+    /// The default of the product, for a test that judges it or accepts elections at any time.
+    Shipped = 1,
+    /// For a test that waits for many timeouts, or whose servers are optimised.
+    Short = 3,
+    /// For a test that waits for a failover or for the balancer.
+    Medium = 5,
+    /// The maximum, and the default of tests: a busy machine causes no election.
+    Long = 10,
 }
 
 fn command_of(addresses: &str, words: &[&str]) -> Command {
@@ -53,6 +59,7 @@ pub struct TestCluster {
     /// From the beginning; none if it is to grow.
     shards: Option<u16>,
     lost_after: &'static str,
+    timeouts: Timeouts,
     settings: &'static [&'static str],
     /// The setting `join` of all nodes. Without it, the first node founds the cluster.
     join: Option<String>,
@@ -81,6 +88,7 @@ impl TestCluster {
             sites: Vec::new(),
             shards: shards.into(),
             lost_after: "0s",
+            timeouts: Timeouts::Long,
             settings: &[],
             join: None,
             cluster_version: None,
@@ -92,6 +100,11 @@ impl TestCluster {
         std::fs::write(cluster.directory.path().join("secret"), "the secret of all tests").unwrap();
         (0..count).for_each(|_| cluster.add_site());
         cluster
+    }
+
+    pub fn timeouts(mut self, timeouts: Timeouts) -> TestCluster {
+        self.timeouts = timeouts;
+        self
     }
 
     /// Who is silent for so long is dead for good.
@@ -182,7 +195,7 @@ impl TestCluster {
             .args(["serve", "--cluster"])
             // A variable, so that an option of one node can override it.
             .env("ARYAVARTH_ADMIN_ADDRESS", "")
-            .env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", cluster_timeout().as_secs()))
+            .env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", self.timeouts as u8))
             .args(["--node-lost-after", self.lost_after])
             .args(["--raft-log-keep", "2000", "--segment-size", "4194304"])
             .args(self.settings)

@@ -1,21 +1,21 @@
 //! Reads the status of a cluster from its nodes, and waits until it meets a condition.
 
-use super::{TestCluster, cluster_timeout};
+use std::time::{Duration, Instant};
+
+use super::TestCluster;
 use crate::connection::Connection;
 use crate::reply::Reply;
 use crate::wait::{TIMEOUT, eventually_some, poll};
 
+/// The longest extra pause after a status that took long.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// A wait ends after this many times [`TIMEOUT`], even if the topology keeps changing.
+const MAX_ROUNDS: usize = 5;
+
 impl TestCluster {
     /// The status, as a node reports it.
     pub fn status(&self, node: usize) -> Option<serde_json::Value> {
-        // The node may first wait for nodes that are down.
-        let connection = Connection::open(self.address(node)).ok()?;
-        let reply = connection
-            .with_timeout(4 * cluster_timeout())
-            .ok()?
-            .ask(&["CLUSTER", "STATUS"])
-            .ok()?;
-        match reply {
+        match Connection::open(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()? {
             Reply::Bulk(bytes) => serde_json::from_slice(&bytes).ok(),
             _ => None,
         }
@@ -28,10 +28,31 @@ impl TestCluster {
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
 
-    /// Waits until a node's status meets a condition.
+    /// Waits until a node's status meets a condition. The wait goes on while the topology changes.
     pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
-        let found = poll(TIMEOUT, || self.status(node).filter(&is));
-        assert!(found.is_some(), "{what}: {:?}\n{}", self.status(node), self.said(node));
+        let (mut first_epoch, mut last_epoch) = (None, None);
+        for _ in 0..MAX_ROUNDS {
+            let found = poll(TIMEOUT, || {
+                let asked = Instant::now();
+                let status = self.status(node)?;
+                if is(&status) {
+                    return Some(());
+                }
+                last_epoch = status["epoch"].as_u64();
+                first_epoch = first_epoch.or(last_epoch);
+                // A slow node needs its time for the work that the test waits for.
+                std::thread::sleep(asked.elapsed().min(MAX_PAUSE));
+                None
+            });
+            if found.is_some() {
+                return;
+            }
+            if first_epoch == last_epoch {
+                break;
+            }
+            first_epoch = last_epoch;
+        }
+        panic!("{what}: {:?}\n{}", self.status(node), self.said(node));
     }
 
     /// Waits until every running node is active, and every shard has all its replicas.
