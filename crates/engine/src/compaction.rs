@@ -255,8 +255,9 @@ impl Compactor {
             }
             state.done += length;
             drop((survey, victim));
-            if self.lacks_space() {
-                self.await_removed_files();
+            if self.lacks_space() && !self.await_removed_files() {
+                // A reader keeps the old files, so further copies would only fill the disk.
+                break;
             }
         }
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)

@@ -9,7 +9,7 @@
 //! A miss decides at the end, whatever the command has made of the failed read. So no command needs
 //! code for this, and none can hide a miss by ignoring an error.
 
-use aryavarth::{Misses, Waiting};
+use aryavarth::{Misses, Reader, Waiting};
 use aryavarth_write_path::{BatchId, QueueGuard, QueueId, Savepoint};
 
 use crate::error::{CommandError, CommandResult};
@@ -66,9 +66,14 @@ impl Attempt {
 
     /// Called before anything is added to the open batch.
     #[inline]
-    pub(super) fn note_write(&mut self, guard: &mut QueueGuard<'_>, queue_id: QueueId) {
+    pub(super) fn note_write(
+        &mut self,
+        guard: &mut QueueGuard<'_>,
+        reader: &mut Reader<'_>,
+        queue_id: QueueId,
+    ) {
         if self.is_running() && self.before_writes.is_none() {
-            let state = guard.lock(queue_id);
+            let state = guard.lock_as_reader(queue_id, reader);
             self.before_writes = Some((state.open_batch(), state.savepoint()));
         }
     }

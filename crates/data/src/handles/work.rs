@@ -178,8 +178,8 @@ impl Work<'_, '_, '_> {
     /// Called before a command adds anything to the open batch, also elements that no key has yet.
     #[inline]
     pub(crate) fn note_write(&mut self) {
-        let DataAccess { attempt, guard, .. } = &mut *self.cx.access;
-        attempt.note_write(guard, self.cx.call.queue_id);
+        let DataAccess { attempt, guard, reader, .. } = &mut *self.cx.access;
+        attempt.note_write(guard, reader, self.cx.call.queue_id);
     }
 
     /// Called by a command that reads keys besides those of its specification. If it writes on

@@ -18,7 +18,7 @@ const ATTEMPTS: u32 = 4;
 
 /// The result of a pass over the segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pass {
+pub enum Pass {
     /// There is enough space.
     Enough,
     /// No segment is left to rewrite.
@@ -49,17 +49,19 @@ impl Compactor {
         let (reserve, mut attempts) = (&self.segments.reserve, 1);
         loop {
             reserve.note_compaction(Use::Some);
-            self.make_space(Effort::ForRemoves, || reserve.takes_removes())?;
+            let pass = self.make_space(Effort::ForRemoves, || reserve.takes_removes())?;
             let releases = reserve.releases_for_compaction();
             if !reserve.takes_removes() {
-                // Another thread may have rewritten the last stale segment.
-                self.await_removed_files();
+                if pass != Pass::Blocked {
+                    // Another thread may have rewritten the last stale segment.
+                    self.await_removed_files();
+                }
                 reserve.note_compaction(Use::None);
             }
             let written = write();
             let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))
                 && reserve.releases_for_compaction() != releases;
-            if !has_lost_space || attempts == ATTEMPTS {
+            if !has_lost_space || pass == Pass::Blocked || attempts == ATTEMPTS {
                 return written;
             }
             attempts += 1;
@@ -71,27 +73,30 @@ impl Compactor {
     ///
     /// # Errors
     /// As [`run_background`](Compactor::run_background), but without errors for a full disk.
-    pub fn make_space(&self, effort: Effort, is_enough: impl Fn() -> bool) -> Result<()> {
+    pub fn make_space(&self, effort: Effort, is_enough: impl Fn() -> bool) -> Result<Pass> {
         let is_done = || {
             // If there is too little space, this is tried again later.
             let _ = self.segments.restore_reserve(0);
             is_enough()
         };
         if is_done() {
-            return Ok(());
+            return Ok(Pass::Enough);
         }
         if self.segments.snapshots.exist() {
             // Writes are more important.
             self.segments.snapshots.end_all();
             self.segments.delete_unneeded();
-            self.await_removed_files();
+            let is_freed = self.await_removed_files();
             if is_done() {
-                return Ok(());
+                return Ok(Pass::Enough);
+            }
+            if !is_freed {
+                return Ok(Pass::Blocked);
             }
         }
         // Most displaced records are stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
-        let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(()) };
+        let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(Pass::Blocked) };
         self.count_originals_as_stale();
         self.end_stale_segments(&mut survivors, |segment: &Segment| {
             let usage = segment.usage();
@@ -103,13 +108,16 @@ impl Compactor {
         }
         // The second pass can drop tombstones that were needed for older segments.
         for _ in 0..2 {
-            if self.rewrite_until(effort, &is_done)? != Pass::Over {
-                break;
+            let pass = self.rewrite_until(effort, &is_done)?;
+            if pass != Pass::Over {
+                return Ok(pass);
             }
-            let Some(mut survivors) = self.maintenance.lock_soon() else { break };
+            let Some(mut survivors) = self.maintenance.lock_soon() else {
+                return Ok(Pass::Blocked);
+            };
             survivors.seal(&self.segments)?;
         }
-        Ok(())
+        Ok(Pass::Over)
     }
 
     /// The space of a deleted file is freed after its last reader has left. First wait for readers
@@ -120,7 +128,7 @@ impl Compactor {
 
     /// As `free_removed_files`, but also waits for slow readers. Returns whether they have left.
     pub(super) fn await_removed_files(&self) -> bool {
-        self.free_after(reclaim::wait_for_slow_readers)
+        !self.signals.is_stopping() && self.free_after(reclaim::wait_for_slow_readers)
     }
 
     fn free_after(&self, wait_for_readers: fn() -> bool) -> bool {

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth::Fullness;
 #[cfg(feature = "simulation")]
 use aryavarth::planted::{Planted, is_planted};
 use aryavarth_raft::{Delivery, WriteCount};
@@ -126,7 +127,9 @@ impl Writer {
             appended.map(|()| entries)
         };
         let entries = match work {
-            ..=INLINE_WORK => write()?,
+            ..=INLINE_WORK if self.replica.store.fullness() < Fullness::Tight => write()?,
+            // On a full disk, an append waits for compaction.
+            ..=INLINE_WORK => runtime::in_place(write)?,
             _ => runtime::blocking(write).await.map_err(fenced)??,
         };
         #[cfg(feature = "simulation")]

@@ -154,7 +154,7 @@ impl Turn<'_> {
             return self.reject(session, output, Some(spec), error);
         }
         self.access.guard.release();
-        transaction::abort(session, self.server);
+        self.access.reader.interrupted(|| transaction::abort(session, self.server));
         self.stats.command(spec.id).reject();
         self.reject(session, output, None, error);
     }
@@ -172,7 +172,7 @@ impl Turn<'_> {
             Some(spec) if spec.special == Special::Exec => {
                 // `abort` locks the queue to unwatch the keys.
                 self.access.guard.release();
-                transaction::abort(session, self.server);
+                self.access.reader.interrupted(|| transaction::abort(session, self.server));
                 Some(transaction::aborted(&error.to_string()))
             }
             _ => None,

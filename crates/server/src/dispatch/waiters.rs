@@ -202,7 +202,7 @@ impl Turn<'_> {
         key: &[u8],
     ) -> AwaitedValue {
         let now = self.access.reader.now();
-        let uncommitted = self.access.guard.lock(queue_id).find(keyspace, key);
+        let uncommitted = self.access.queue(queue_id).find(keyspace, key);
         let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
             Some(Effect::Set { value, tag, expires_at })
                 if expires_at.is_none_or(|at| at > now) =>

@@ -313,7 +313,10 @@ fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> Comman
 pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
     if !cx.session.watched.is_empty() {
         let watched = cx.session.take_watched();
-        cx.server().unwatch(&mut cx.turn.access.guard, watched);
+        let server = cx.server();
+        let access = &mut cx.turn.access;
+        // On a full disk, the holder of a queue waits for readers.
+        access.reader.interrupted(|| server.unwatch(&mut access.guard, watched));
     }
 }
 

@@ -23,7 +23,7 @@ const MAX_INDEXES: usize = 512;
 const TOO_MANY_INDEXES: CommandError =
     CommandError::text("ERR the limit of 512 indexes and aliases is exceeded");
 pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
-/// The processor time that a library may use while it is loaded. Waiting for a processor does not
+/// The CPU time that a library may use while it is loaded. Waiting for a CPU does not
 /// count: an accepted library must load again on a busy machine, in each thread and at each start.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 
