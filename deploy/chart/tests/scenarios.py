@@ -66,7 +66,7 @@ def upgraded(release):
         until("no node offers the new version", lambda: upgraded_nodes() == 0)
     with release.step("upgrade, and finalization"):
         upgrade()
-        assert "changed" in release.operate("finalize")
+        assert release.operate("finalize")["changed"] is True
         assert release.operate("finalize")["changed"] is False
 
 

@@ -195,7 +195,8 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
-    let mut leaders = ids.iter();
+    // The first node leads already.
+    let mut leaders = ids.iter().skip(1);
     for round in 0..4 {
         let (removed, to) = (traffic.removed(), scratch.path().join(format!("backup-{round}")));
         let words = ["backup", to.to_str().unwrap()];

@@ -132,14 +132,15 @@ fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
     let mut importing = import(&cluster, 1, &file);
     let mut transfers = 0;
-    for id in ids.iter().cycle() {
+    // The first node leads already.
+    for id in ids.iter().cycle().skip(1) {
         if importing.try_wait().unwrap().is_some() {
             break;
         }
         // On a busy machine one may take too long.
         let (code, _) = cluster.operate(0, &["transfer", "all", id]);
         transfers += usize::from(code == Some(0));
-        std::thread::sleep(Duration::from_millis(500));
+        std::thread::sleep(Duration::from_millis(100));
     }
     let output = importing.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);

@@ -7,6 +7,7 @@ use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 use crate::replicated::{ask, expect};
 
 const MEMBERS: usize = 100_000;
+const ATTEMPTS: usize = 10;
 
 /// How many leaders were elected since the start, without planned transfers.
 fn elections(cluster: &TestCluster) -> isize {
@@ -39,12 +40,20 @@ fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
 /// Runs a command that creates `target`. Writes of another client begin after it, and end before it.
 fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
     let [mut client, mut other] = [(); 2].map(|()| leader_of(cluster, "other{s}"));
-    client.send_all(&[vec!["SET", "begun{s}", target], line.split(' ').collect()]).unwrap();
-    eventually("the command begins", || ask(&mut other, "GET begun{s}") == target);
-    expect(&mut other, &[("SET other{s} x", "OK"); 3]);
-    expect(&mut other, &[(&format!("EXISTS {target}"), "0")]);
-    client.reply().unwrap();
-    client.reply().unwrap()
+    // The command may end first if this thread is late.
+    for _ in 0..ATTEMPTS {
+        ask(&mut client, &format!("DEL begun{{s}} {target}"));
+        client.send_all(&[vec!["SET", "begun{s}", target], line.split(' ').collect()]).unwrap();
+        eventually("the command begins", || ask(&mut other, "GET begun{s}") == target);
+        expect(&mut other, &[("SET other{s} x", "OK"); 3]);
+        let is_overtaken = ask(&mut other, &format!("EXISTS {target}")) == "0";
+        client.reply().unwrap();
+        let reply = client.reply().unwrap();
+        if is_overtaken {
+            return reply;
+        }
+    }
+    panic!("other writes wait for {line}");
 }
 
 #[test]

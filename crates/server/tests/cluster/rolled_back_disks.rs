@@ -25,8 +25,8 @@ fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
     cluster.run(node);
     cluster.await_whole();
     load.await_more(1000);
-    // Others hear of it twice a second.
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    // Others hear of it twice in each `cluster-timeout`.
+    std::thread::sleep(std::time::Duration::from_secs(Timeouts::Short as u64));
     cluster.kill(node);
     std::fs::remove_dir_all(&store).unwrap();
     std::fs::rename(&image, &store).unwrap();

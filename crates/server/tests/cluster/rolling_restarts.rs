@@ -57,7 +57,11 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
                         Ok(Reply::Error(error)) if error.contains("no cluster") => {
                             errors.push(error);
                         }
-                        Ok(Reply::Error(error)) if error.starts_with("TRYAGAIN") => refused += 1,
+                        Ok(Reply::Error(error)) if error.starts_with("TRYAGAIN") => {
+                            refused += 1;
+                            // As a client library does. Otherwise a faster server refuses more.
+                            std::thread::sleep(Duration::from_millis(10));
+                        }
                         Ok(_) if stop.load(Ordering::SeqCst) => break,
                         Ok(_) => {}
                     }

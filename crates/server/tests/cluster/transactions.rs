@@ -96,7 +96,8 @@ fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));
     let mut moved = 0;
-    for id in ids.iter().cycle() {
+    // The first node leads already.
+    for id in ids.iter().cycle().skip(1) {
         if writer.is_finished() {
             break;
         }

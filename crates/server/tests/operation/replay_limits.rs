@@ -1,11 +1,12 @@
 //! No limit of clients applies to the commands of a file or a source.
 
 use std::path::Path;
+use std::time::Duration;
 
 use aryavarth_testkit::{eventually, eventually_some};
 use redis::{Connection, Pipeline, RedisResult};
 
-use super::service::{Service, TIMEOUT, is_closed};
+use super::service::{Service, TIMEOUT};
 
 /// Each limit as lines of a `redis.conf`.
 const LIMITS: &[&[&str]] = &[

@@ -22,7 +22,7 @@ fn send(service: &Service, lines: &str) {
 
 /// The new connection of a replica; `None` if it cannot continue.
 fn resume(service: &Service, id: &str, offset: usize) -> Option<Replica> {
-    let (mut replica, answer) = Replica::connect(service, &format!("{id} {}", offset + 1));
+    let (replica, answer) = Replica::connect(service, &format!("{id} {}", offset + 1));
     Some(Replica { id: answer.strip_prefix("+CONTINUE ")?.to_owned(), offset, ..replica })
 }
 
