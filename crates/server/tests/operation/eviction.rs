@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_data::eviction::limit::Storing;
+use aryavarth_settings::{Bytes, EvictionPolicy};
 use aryavarth_testkit::eventually;
+use aryavarth_write_path::QueueId;
 
 use super::admin;
 use super::service::{Service, ask, write};
@@ -65,6 +67,20 @@ fn check_limits(service: &Service, policy: &str) {
         fill(service, "more", PIPELINE);
         service.disk_use() <= LIMIT * 3 / 2 + 2 * SEGMENT
     });
+}
+
+#[test]
+fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
+    let limit = LIMIT.to_string();
+    let service = Service::start(&[("maxmemory", &limit), ("maxmemory-policy", "allkeys-lru")]);
+    let size = fill(&service, "key", 10 * PIPELINE);
+    let data = &service.server().data;
+    // Nothing is evicted while the queue is locked.
+    let queue = data.write_queues.of(QueueId::FIRST).lock();
+    data.limit.apply(data, Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
+    assert_eq!(data.limit.storing(), Storing::Waiting);
+    drop(queue);
+    eventually("writes continue", || data.limit.storing() == Storing::Allowed);
 }
 
 #[test]
