@@ -142,6 +142,8 @@ async fn transfer_and_wait(
         let action = Action::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(member, leader, term, None, action).await {
             Ok(()) => return Ok(()),
+            // This node leads the meta group no more. The sender asks the next leader.
+            Err(NodeError::NoLeader) => return Err(NodeError::NoLeader),
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(error) => {
                 tracing::debug!(%shard, %to, %error, "node does not lead the shard yet")

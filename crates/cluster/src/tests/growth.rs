@@ -251,3 +251,24 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
         replicated(&all, &key, if number % 2 == 0 { "new" } else { "old" });
     }
 }
+
+#[test]
+fn a_transfer_continues_at_the_next_leader_of_the_meta_group() {
+    let world = World::new();
+    let _entered = world.enter();
+    let [mut first, mut second, mut third] = [(); 3].map(|()| Place::new(&world));
+    first.start(found()).unwrap();
+    second.join(&first);
+    third.join(&first);
+    let all = [&first, &second, &third];
+    await_stable(&all, 3, 3);
+    let leader = world.eventually("the meta group has a leader", || {
+        all.into_iter().find(|place| place.running().leads(META_GROUP))
+    });
+    let to = all.into_iter().map(Place::id).find(|id| *id != leader.id()).unwrap().0;
+    let request = || AdminRequest::Transfer { shard: Some(META_GROUP.0), to };
+    let transfer = || leader.running().node.send_admin_request(request());
+    // The second request waits for the first, which deposes the node that executes both.
+    let outcomes = leader.running().run(async { tokio::join!(transfer(), transfer()) });
+    assert!(matches!(outcomes, (Ok(()), Ok(()))), "{outcomes:?}");
+}
