@@ -57,6 +57,8 @@ pub enum LinkFault {
     Delay(Duration),
     /// Messages of more bytes are lost.
     MaxBytes(usize),
+    /// Each connection carries so many bytes a second. A message waits for those before it.
+    Narrow(u32),
 }
 
 /// Faults by sender and receiver.
@@ -114,7 +116,7 @@ impl State {
         match self.fault(message) {
             Some(LinkFault::Cut) => true,
             Some(LinkFault::MaxBytes(most)) => message.bytes > most,
-            Some(LinkFault::Delay(_)) | None => false,
+            Some(LinkFault::Delay(_) | LinkFault::Narrow(_)) | None => false,
         }
     }
 
@@ -135,8 +137,12 @@ impl State {
         if let Some(LinkFault::Delay(delay)) = self.fault(message) {
             arrival += delay;
         }
+        let sending = match self.fault(message) {
+            Some(LinkFault::Narrow(rate)) => Duration::from_secs(message.bytes as u64) / rate,
+            _ => Duration::ZERO,
+        };
         let after = self.last.entry((message.from, message.to, message.connection)).or_insert(now);
-        *after = arrival.max(*after + Duration::from_millis(1));
+        *after = arrival.max(*after + Duration::from_millis(1)) + sending;
         *after - now
     }
 
