@@ -1,8 +1,7 @@
 //! Notifies the service manager of the server's state: `sd_notify(3)`.
 
 use libsystemd::daemon::{self, NotifyState};
-
-use aryavarth_cluster::clock;
+use rustix::time::{ClockId, clock_gettime};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -17,7 +16,9 @@ pub fn notify(progress: Progress) {
     let states = match progress {
         Progress::Ready => vec![NotifyState::Ready],
         Progress::Reloading => {
-            let now = format!("MONOTONIC_USEC={}", clock::monotonic().as_micros());
+            // The service manager compares this with its own reading of the same clock.
+            let time = clock_gettime(ClockId::Monotonic);
+            let now = format!("MONOTONIC_USEC={}", time.tv_sec * 1_000_000 + time.tv_nsec / 1000);
             vec![NotifyState::Reloading, NotifyState::Other(now)]
         }
         Progress::Stopping => vec![NotifyState::Stopping],

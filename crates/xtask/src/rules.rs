@@ -23,7 +23,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
     ("object-storage", "backup object_store"),
-    ("os", "cluster settings"),
+    ("os", "settings"),
     ("raft", "engine topology"),
     ("replication", "engine raft tonic topology"),
     ("lua", "mlua resp"),
