@@ -5,11 +5,11 @@ use crate::ShardId;
 /// The prefix of reserved keys.
 pub const PREFIX: &[u8] = b"\0aryavarth\0";
 
-/// The libraries of functions of a single server.
+/// The catalog of a single server: its libraries of functions and definitions of indexes.
 pub const FUNCTIONS: &[u8] = b"\0aryavarth\0functions";
-/// The setting of the topology with the libraries of a cluster.
+/// The setting of the topology with the catalog of a cluster.
 pub const FUNCTIONS_SETTING: &str = "functions";
-/// How a library begins that stores the definition of a search index.
+/// The start of a library that stands for the definition of a search index in the RDB format.
 pub const INDEX_LIBRARY: &str = "#!lua name=aryavarth_index_";
 /// The setting of the topology with the Redis that a cluster follows.
 pub const REPLICA_OF_SETTING: &str = "replica-of";

@@ -88,6 +88,7 @@ impl Survivors {
         Victim { segment: victim, output }: &Victim,
         effort: Effort,
     ) -> Result<Option<u64>> {
+        assert!(victim.is_sealed(), "only sealed segments are rewritten");
         let floor = Survey::of(&compactor.segments).tombstone_floor(victim);
         let throttle = compactor.throttle(effort);
         let suited = match output {
@@ -107,6 +108,7 @@ impl Survivors {
     /// Makes all copies durable and removes the old segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
         assert!(victim.is_being_rewritten(), "no displaced entry refers to a removed segment");
+        assert!(!victim.holds_entries(), "no replicated log reads a removed segment");
         self.make_durable(compactor)?;
         compactor.segments.retire(std::slice::from_ref(victim))
     }

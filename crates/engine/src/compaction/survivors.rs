@@ -263,6 +263,7 @@ impl Survivors {
 
     fn write(&mut self, compactor: &Compactor) -> Result<()> {
         let output = self.output.as_mut().expect("there is something to write");
+        assert_eq!(output.segment.role, Role::Survivors, "copies never enter the log");
         output.extend(
             output.offset + self.scratch.len() as u64,
             &compactor.segments,
@@ -273,6 +274,7 @@ impl Survivors {
 
     /// Makes all copies durable, and all newer records that replaced the others.
     pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
+        assert!(self.moves.is_empty(), "all copies are written before their originals are removed");
         // Continues on a full disk: removing the compacted segment frees space.
         unless_full(store_commits(compactor))?;
         compactor.syncer.sync()?;

@@ -365,6 +365,11 @@ impl Index {
     fn add_to_len(&self, change: u64) {
         self.len.store(self.counted().wrapping_add(change), Ordering::Release);
     }
+
+    fn publish(&self, overlay: Overlay, guard: &Guard) {
+        debug_assert!(self.overlay.load(guard).is_none(), "an index has at most one overlay");
+        self.overlay.replace(Some(overlay), guard);
+    }
 }
 
 /// The entries of an index before it was cleared.
@@ -403,7 +408,7 @@ pub fn change_behind(gate: &Gate, indexes: &mut [(&mut IndexWriter<'_>, Vec<Entr
         writer.note_all(changes);
         count += changes.len();
         let overlay = Overlay::new(std::mem::take(changes), writer.index.counted());
-        writer.index.overlay.replace(Some(overlay.behind(gate)), &guard);
+        writer.index.publish(overlay.behind(gate), &guard);
     }
     gate.open();
     indexes.iter_mut().for_each(|(writer, _)| writer.make_published(&guard));
@@ -431,7 +436,7 @@ impl<'a> IndexWriter<'a> {
             let entries = |table: &Table| table.entries(guard).collect();
             index.history.note_cleared(index.tables.iter().map(entries).collect());
         }
-        index.overlay.replace(Some(Overlay::of_nothing()), guard);
+        index.publish(Overlay::of_nothing(), guard);
         let tables = index.tables.iter().zip(self.counts.iter_mut());
         let arrays = tables.filter_map(|(table, counts)| table.clear(counts, guard)).collect();
         let displaced = index.displaced.clear();
@@ -531,7 +536,7 @@ impl IndexWriter<'_> {
         self.note_all(&changes);
         let (index, guard) = (self.index, pin());
         let is_large = changes.len() >= MANY_CHANGES;
-        index.overlay.replace(Some(Overlay::new(changes, index.counted())), &guard);
+        index.publish(Overlay::new(changes, index.counted()), &guard);
         self.make_published(&guard);
         drop(guard);
         if is_large {

@@ -167,6 +167,7 @@ impl<'a> Rewriting<'a> {
         keyspaces: &Keyspaces,
         segment: &'a Segment,
     ) -> Result<Rewriting<'a>> {
+        assert!(!segment.is_being_rewritten(), "a segment has one rewrite at a time");
         segment.set_being_rewritten(true);
         let rewriting = Rewriting(segment);
         verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), Some(segment.slot))?;

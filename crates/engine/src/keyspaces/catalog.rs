@@ -120,7 +120,8 @@ impl Catalog {
         }
         let number = number.ok_or(Error::TooManyKeyspaces { maximum: MAX_KEYSPACES as u64 })?;
         let entry = CatalogEntry { kind, name: Some(name.to_owned()), removed: last };
-        self.entries.insert(number, entry);
+        let earlier = self.entries.insert(number, entry);
+        assert!(earlier.is_none(), "a number is reused only after its keyspace was forgotten");
         Ok(number)
     }
 

@@ -106,6 +106,7 @@ impl RemovedRanges {
             }
         }
         self.0.insert(start.clone(), RemovedRange { end: end.clone(), last, number });
+        debug_assert_eq!(self.0.range::<[u8], _>(span.bounds()).count(), 1, "ranges are disjoint");
     }
 
     /// Keeps the part of a former range that is behind the end of a new one.

@@ -46,6 +46,7 @@ impl Lines {
     /// The position of the next line in the buffer, without its newline, and how the line ended.
     pub fn next(&mut self) -> Result<Option<(Range<usize>, Ending)>> {
         let (end, ending) = loop {
+            debug_assert!(self.start <= self.searched && self.buffer.len() as u64 <= self.read);
             let unsearched = &self.buffer[self.searched..];
             if let Some(length) = unsearched.iter().position(|byte| *byte == b'\n') {
                 break (self.searched + length, Ending::Newline);

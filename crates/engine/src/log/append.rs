@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::fence::Fence;
-use crate::ids::{KeyspaceNumber, Sequence, ShardId, UnixMillis, ValueTag};
+use crate::ids::{ALIGNMENT, KeyspaceNumber, Sequence, ShardId, UnixMillis, ValueTag};
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE};
 use crate::log::commit::{Change, Gathered};
 use crate::log::in_flight::AllInFlight;
@@ -147,6 +147,9 @@ impl Active {
     /// # Errors
     /// [`Error::Io`]. Then either no part of the records will appear later, or the fence is raised.
     pub fn write(&mut self, records: &[u8], fence: &Fence) -> Result<()> {
+        debug_assert!(!self.segment.is_sealed(), "a sealed segment is never written");
+        debug_assert_eq!(self.offset, self.segment.end(), "bytes below the end never change");
+        debug_assert!((records.len() as u64).is_multiple_of(ALIGNMENT));
         if let Err(error) = self.file.append_at(self.offset, records) {
             let error = Error::io("write", &self.segment.path, error);
             match self.file.truncate(self.offset) {
@@ -288,10 +291,12 @@ impl Appender {
             let record = draft.record(sequence, if last { Batch::Ends } else { Batch::Continues });
             encode(&mut self.scratch, &record, segment.salt, offset, synced.min(offset));
             let length = start + self.scratch.len() as u64 - offset;
+            debug_assert_eq!(length, draft.encoded_length(), "room was made for this length");
             placed(number, segment, Placed { offset, length, sequence });
             sequence = sequence.next();
             offset += length;
         }
+        debug_assert!(offset <= segment.capacity, "a batch lies in one segment");
         active.write(&self.scratch, &self.segments.fence)?;
         self.appended += offset - start;
         self.next_sequence = sequence;
@@ -318,6 +323,7 @@ impl Appender {
         // An empty segment in the middle of the log would look as if its records were lost.
         self.retire_unused()?;
         let next = self.next_segment(needed, claim)?;
+        assert_eq!(next.role, Role::Log, "only compaction writes segments of survivors");
         self.retire_active();
         self.active = Some(Active::new(next));
         Ok(())

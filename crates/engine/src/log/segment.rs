@@ -204,6 +204,8 @@ impl Segment {
 
     /// Records that the index reflects all records below `offset`.
     pub fn set_applied(&self, offset: u64) {
+        // A sealed segment may have been cut since the caller has read its end.
+        debug_assert!(offset <= self.end() || self.is_sealed(), "only records are applied");
         self.applied.fetch_max(offset, Ordering::AcqRel);
     }
 
@@ -283,7 +285,8 @@ impl Segment {
 
     /// Undoes one [`pin`](Segment::pin).
     pub fn unpin(&self) {
-        self.pins.fetch_sub(1, Ordering::SeqCst);
+        let before = self.pins.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(before > 0, "a borrowed range is released once");
     }
 
     /// Whether the file must not be truncated. Call this after all earlier readers have left.

@@ -173,6 +173,8 @@ pub fn inner_units(size: usize, height: u8) -> u32 {
 
 /// Stores the children of a new node.
 pub fn store(branch: &Branch, height: u8, version: Version, block: &[AtomicU64]) {
+    debug_assert!(branch.len() <= FANOUT);
+    debug_assert_eq!(branch.separators.len() + 1, branch.len(), "separators lie between children");
     Header { version, prefix: 0, count: branch.len() as u8 }.store(block);
     let words = block[CHILDREN..].chunks_exact(words_of_child(height));
     branch.children.iter().zip(words).for_each(|(child, to)| child.store(to));

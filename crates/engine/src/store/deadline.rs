@@ -62,7 +62,9 @@ pub struct HeldValues(Vec<(usize, HeldValue)>);
 
 impl FromIterator<(usize, HeldValue)> for HeldValues {
     fn from_iter<I: IntoIterator<Item = (usize, HeldValue)>>(values: I) -> HeldValues {
-        HeldValues(values.into_iter().collect())
+        let values: Vec<(usize, HeldValue)> = values.into_iter().collect();
+        debug_assert!(values.is_sorted_by(|one, next| one.0 < next.0));
+        HeldValues(values)
     }
 }
 

@@ -265,6 +265,7 @@ fn locations_from(
 /// The number of the first `count` entries, including others with the tag of the last one.
 /// `entries` is sorted by tag.
 fn whole_tags(entries: &[Entry], count: usize) -> usize {
+    debug_assert!(entries.is_sorted_by_key(|entry| entry.tag()));
     let last = entries.get(count - 1).map(|last| last.tag());
     last.map_or(entries.len(), |last| entries.partition_point(|entry| entry.tag() <= last))
 }

@@ -72,6 +72,7 @@ impl Syncer {
 
     /// Syncs segments up to these offsets. The caller holds the [lock](Syncer::lock).
     pub fn sync_targets(&self, targets: &[(Arc<Segment>, u64)]) -> Result<()> {
+        debug_assert!(self.syncing.try_lock().is_err(), "the caller excludes other syncs");
         for (segment, end) in targets {
             if segment.synced() >= *end {
                 continue;

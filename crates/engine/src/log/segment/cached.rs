@@ -102,6 +102,7 @@ impl Segment {
     /// Notes a miss for each record of a range, unless the page cache has all of them. `run` has
     /// [adjacent](Segment::are_adjacent) records in ascending order. Returns whether it has.
     pub fn request_run(&self, guard: &Guard, run: &[Location]) -> bool {
+        debug_assert!(run.is_sorted());
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
         let (file, end) = (self.open_file(guard), last.offset());
         let has_part = |start: u64| {

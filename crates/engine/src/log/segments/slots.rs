@@ -33,6 +33,10 @@ impl Table {
     }
 
     pub(super) fn put(&self, slot: SegmentSlot, segment: Option<Arc<Segment>>) {
+        assert!(
+            segment.is_none() || self.get(slot, &pin()).is_none(),
+            "a slot is reused only after its segment has left"
+        );
         let chunk = self.chunks[usize::from(slot.0) / CHUNK]
             .get_or_init(|| (0..CHUNK).map(|_| Published::empty()).collect());
         chunk[usize::from(slot.0) % CHUNK].replace(segment, &pin());
