@@ -36,6 +36,8 @@ pub enum Planted {
     FollowerDoesNotWait,
     /// Snapshots of a split shard lack the keys that are still in entries of the original shard.
     SplitKeysNotCopied,
+    /// Copies are moved and erased as if all other copies of their shard worked.
+    CopiesNotCounted,
     /// A leader accepts writes while its shard is split.
     SplitNotBarred,
     /// A node learns of splits only from the topology.
@@ -58,7 +60,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Planted; 23] = [
+    pub const ALL: [Planted; 24] = [
         Planted::AckBeforeSync,
         Planted::CommitMiscounted,
         Planted::AppliedBeforeCommitted,
@@ -73,6 +75,7 @@ impl Planted {
         Planted::ClockNotCompared,
         Planted::FollowerDoesNotWait,
         Planted::SplitKeysNotCopied,
+        Planted::CopiesNotCounted,
         Planted::SplitNotBarred,
         Planted::SplitNotNoticed,
         Planted::StreamEntryLost,

@@ -81,6 +81,8 @@ fn bound(bug: Planted) -> u64 {
         | Planted::StreamEntryLost
         | Planted::StreamEntryRepeated => 50,
         Planted::ClockNotCompared | Planted::SplitNotBarred | Planted::StaleOverlay => 100,
+        // The faults of a seed are too short. `golden/copies.rs` finds it.
+        Planted::CopiesNotCounted => 0,
         Planted::TruncationForgotten => 450,
         Planted::LeaseOnStoppingClock => 600,
     }

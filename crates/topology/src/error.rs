@@ -24,7 +24,7 @@ pub enum Error {
     TooManySettings { count: usize },
     #[error("the cluster has no node {node}; list its nodes with `aryavarth cluster status`")]
     UnknownNode { node: NodeId },
-    #[error("node {node} was removed from the cluster; let it join again with an empty directory")]
+    #[error("node {node} was removed from the cluster; let it join again with a new directory")]
     NodeRemoved { node: NodeId },
     /// The node id belongs to another directory: the disk was emptied or replaced, or two nodes have
     /// the same id.
@@ -48,9 +48,9 @@ pub enum Error {
     #[error(
         "without node {node} {} would have {left} {} instead of {now}: {}, or say FORCE (--force); if \
          the node is dead, remove it as LOST (--lost)",
-        losing(*.shard), copies(*.left), instead(*.shard)
+        losing(*.shard), copies(*.left), instead(*.shard, *.now, *.required)
     )]
-    GivesUpCopies { node: NodeId, shard: ShardId, now: usize, left: usize },
+    GivesUpCopies { node: NodeId, shard: ShardId, now: usize, left: usize, required: usize },
     /// The node still has replicas, or is about to get one.
     #[error("node {node} has a replica of shard {shard}; wait until it has moved")]
     NodeInUse { node: NodeId, shard: ShardId },
@@ -99,10 +99,11 @@ fn copies(count: usize) -> &'static str {
     if count == 1 { "copy" } else { "copies" }
 }
 
-/// What to do instead. The replication factor does not apply to the meta group.
-fn instead(shard: ShardId) -> &'static str {
-    match shard {
-        META_GROUP => "add a node first",
-        _ => "add a node first, lower the factor (CLUSTER REPLICATION-FACTOR)",
+/// What to do instead. The replication factor does not apply to the meta group, and a shard that
+/// lacks copies must not lose more.
+fn instead(shard: ShardId, now: usize, required: usize) -> &'static str {
+    match shard == META_GROUP || now < required {
+        true => "add a node first",
+        false => "add a node first, lower the factor (CLUSTER REPLICATION-FACTOR)",
     }
 }

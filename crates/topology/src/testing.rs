@@ -80,6 +80,7 @@ pub fn any_change() -> impl Strategy<Value = Change> {
     let factor = factor.prop_map(|factor| ReplicationFactor::new(factor).unwrap());
     prop_oneof![
         new.prop_map(Change::AddNode),
+        node().prop_map(|node| Change::ReadmitNode(new_node(node.0, None))),
         (node(), state).prop_map(|(node, state)| Change::SetNodeState { node, state }),
         node().prop_map(|node| Change::ForceDrain { node }),
         node().prop_map(|node| Change::RemoveNode { node }),

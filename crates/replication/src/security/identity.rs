@@ -124,7 +124,7 @@ impl Roster {
         self.addresses.write().insert(node, address);
     }
 
-    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
+    pub fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.read().get(&node).cloned()
     }
 

@@ -150,12 +150,23 @@ impl SimNetwork {
         address: &str,
         body: Bytes,
     ) -> error::Result<Bytes> {
+        self.send_join_request_from(NO_NODE, stranger, address, body).await
+    }
+
+    /// The same over the links of a node, with their faults.
+    pub async fn send_join_request_from(
+        &self,
+        node: NodeId,
+        stranger: Incarnation,
+        address: &str,
+        body: Bytes,
+    ) -> error::Result<Bytes> {
         let unreachable = |cause: &str| Error::Unreachable {
             address: address.to_owned(),
             cause: cause.to_owned(),
         };
         let to = self.node_at(address).ok_or_else(|| unreachable("connection refused"))?;
-        let sim_endpoint = SimEndpoint { network: self.clone(), node: NO_NODE };
+        let sim_endpoint = SimEndpoint { network: self.clone(), node };
         let bulk = SimBulk { sim_endpoint, to };
         let answer = tokio::time::timeout(TIMEOUT, bulk.send_join_request(stranger, body)).await;
         let answer = answer.map_err(|_| unreachable("timeout"))?;

@@ -36,7 +36,10 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
     });
     // If several groups would lose as much, a shard is reported rather than the meta group.
     match losses.min_by_key(|(left, shard, _)| (*left, *shard == META_GROUP)) {
-        Some((left, shard, now)) => Err(Error::GivesUpCopies { node, shard, now, left }),
+        Some((left, shard, now)) => {
+            let required = topology.required_copies(shard).get().into();
+            Err(Error::GivesUpCopies { node, shard, now, left, required })
+        }
         None => Ok(()),
     }
 }
@@ -62,7 +65,7 @@ mod tests {
     fn loss(topology: &Topology, node: u64) -> Option<(u16, usize, usize)> {
         match check_drain(topology, NodeId(node)) {
             Ok(()) => None,
-            Err(Error::GivesUpCopies { node: of, shard, now, left }) if of == NodeId(node) => {
+            Err(Error::GivesUpCopies { node: of, shard, now, left, .. }) if of == NodeId(node) => {
                 Some((shard.0, now, left))
             }
             Err(error) => panic!("{error}"),
@@ -126,6 +129,8 @@ mod tests {
         put(&mut topology, 3, NodeState::Gone);
         assert_eq!(loss(&topology, 3), None);
         assert_eq!(loss(&topology, 2), Some((1, 2, 1)));
+        let text = check_drain(&topology, NodeId(2)).unwrap_err().to_string();
+        assert!(!text.contains("factor"), "{text}");
         // Three replicas would be kept, two of them on gone nodes.
         let mut topology = holding(5, 5, &[1, 2, 3, 4, 5]);
         put(&mut topology, 4, NodeState::Gone);

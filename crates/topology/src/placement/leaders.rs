@@ -114,7 +114,13 @@ impl<'c> Spread<'c> {
         starts.retain(|(load, _)| least + lightest < ceiling(*load));
         starts.sort_unstable_by_key(|start| Reverse(*start));
         let exits = self.exits();
-        starts.into_iter().find_map(|(_, start)| self.chain(&exits, start))
+        let chain = starts.into_iter().find_map(|(_, start)| self.chain(&exits, start))?;
+        for &(index, _) in &chain {
+            let choice = &self.choices[index];
+            assert_ne!(choice.pinned, self.leaders[index], "a pinned leader moves for balance");
+            assert!(choice.weight > 0, "a group without clients moves for balance");
+        }
+        Some(chain)
     }
 
     /// The shortest chain that relieves a node, by a breadth-first search. The last link comes

@@ -160,6 +160,7 @@ impl Plan {
             let reserves: Vec<NodeId> = waiting.chain(&gone).copied().collect();
             let smallest = group_size(required, plan.nodes.len(), sound, reserves.len());
             let size = group_size(factor, plan.nodes.len(), live, gone.len()).max(smallest);
+            assert!(size <= usize::from(factor.get()), "shard {shard} exceeds its factor");
             let stays = shard == META_GROUP || (size == 1 && factor != ReplicationFactor::One);
             plan.groups.push(PlannedGroup {
                 before: before.clone(),
@@ -235,8 +236,10 @@ impl Plan {
                 is_done[from] = true;
                 continue;
             };
+            let heaviest = self.nodes[from].weight;
             self.take(group, from);
             self.give(group, to);
+            assert!(self.nodes[to].weight < heaviest, "a move for balance gains nothing");
             lightest_first.sort_by_key(|&node| self.rank(node));
             has_moved = true;
         }
@@ -294,18 +297,24 @@ impl Plan {
 
     fn give(&mut self, group: usize, node: usize) {
         self.groups[group].voters.push(node);
-        self.nodes[node].held.insert(group);
+        let is_new = self.nodes[node].held.insert(group);
+        assert!(is_new, "a node has two replicas of a group");
         self.nodes[node].weight += self.groups[group].weight;
     }
 
     fn take(&mut self, group: usize, node: usize) {
         self.groups[group].voters.retain(|&voter| voter != node);
-        self.nodes[node].held.remove(&group);
+        let was_held = self.nodes[node].held.remove(&group);
+        assert!(was_held, "a node loses a replica that it lacks");
         self.nodes[node].weight -= self.groups[group].weight;
     }
 
     fn voters(&self, planned: &PlannedGroup) -> NodeSet {
         let active = planned.voters.iter().map(|&node| self.nodes[node].id);
-        active.chain(planned.reserves.iter().copied()).take(planned.size).collect()
+        let voters: NodeSet =
+            active.chain(planned.reserves.iter().copied()).take(planned.size).collect();
+        assert_eq!(voters.len(), planned.size, "a group has too few nodes for its size");
+        assert!(!voters.len().is_multiple_of(2), "a group has an even number of voters");
+        voters
     }
 }

@@ -21,6 +21,7 @@
 //! | `running_move.rs` | the steps of one move |
 //! | `sound_copies.rs` | whether a move would drop a copy that its group needs |
 //! | `split.rs` | when a shard is split, and where |
+//! | `invariants.rs` | the assertions on each step |
 //!
 //! # Invariants
 //! - A group has one move at a time, and within it one membership change at a time.
@@ -32,6 +33,7 @@
 //! - A node is removed only when neither the topology nor a group lists it.
 //! - An unreachable node is marked as gone only if each of its groups has a majority without it.
 
+mod invariants;
 mod new_move;
 mod running_move;
 mod sound_copies;
@@ -57,6 +59,8 @@ pub struct Observed {
     pub shards: BTreeMap<ShardId, ShardObservation>,
     /// Nodes that made no progress with a new copy. They get no others for now.
     pub stalled: NodeSet,
+    /// Voters whose copy of a shard is stopped, silent, corrupt or incomplete. Their node may answer.
+    pub broken: BTreeSet<(ShardId, NodeId)>,
     /// Shards with too much data or load.
     pub outgrown: BTreeSet<ShardId>,
 }
@@ -175,6 +179,7 @@ pub fn next_step(topology: &Topology, observed: &Observed, limits: Limits) -> Op
         .or_else(|| view.new_move())
         .or_else(|| view.leader())
         .or_else(|| view.removal())
+        .inspect(|step| view.assert_allowed(step))
 }
 
 struct View<'v> {
@@ -217,6 +222,8 @@ impl<'v> View<'v> {
                     NodeState::Gone
                 }
                 (NodeState::Joining, Reachability::Reachable) => NodeState::Active,
+                // It was removed as lost, and is back. It leaves once another node has its copies.
+                (NodeState::Active, _) if self.topology.leaves(node.id) => NodeState::Draining,
                 _ => return None,
             };
             Some(Step::Log(Change::SetNodeState { node: node.id, state }))

@@ -75,6 +75,7 @@ impl View<'_> {
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         let mut active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
         idle.count() == self.topology.groups().len()
+            && self.observed.broken.is_empty()
             && active.all(|node| self.observed.takes_copies(node.id))
     }
 
@@ -91,7 +92,7 @@ impl View<'_> {
     }
 
     /// The number of copies that each node sends or receives.
-    fn busy(&self) -> BTreeMap<NodeId, usize> {
+    pub(super) fn busy(&self) -> BTreeMap<NodeId, usize> {
         let mut busy = BTreeMap::new();
         for (shard, group) in self.topology.groups() {
             let Some(step) = group.running.as_ref().filter(|step| !step.add.is_empty()) else {

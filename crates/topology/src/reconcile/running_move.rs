@@ -5,9 +5,10 @@
 //! | the voters of the outcome | remove leftover learners, then `FinishMove` |
 //! | voters that are neither the old ones, nor the outcome, nor both | abort: the topology was wrong about the group |
 //! | the move cannot succeed or would drop a needed copy, and no new node votes yet | remove the new learners, then `AbortMove` |
+//! | a move for balance waits for a voter that is being drained | abort, so that the drain can begin |
 //! | a new node is not a learner yet | `AddLearner`, or wait until it is reachable |
 //! | a new node is behind | wait |
-//! | a reachable voter is removed, and a needed one is unreachable | wait |
+//! | a working voter is removed, and a needed one is unreachable or broken | wait |
 //! | no majority of the outcome is reachable and up to date | wait |
 //! | the leader is removed, and no voter stays | `ChangeVoters` to old and new voters together |
 //! | the leader is removed | `TransferLeader` to an up-to-date voter that stays, or wait for one |
@@ -50,6 +51,9 @@ impl RunningMove<'_> {
         if !is_known || safety == MoveSafety::Unsafe || self.cannot_succeed(&outcome) {
             return Some(self.abort());
         }
+        if safety == MoveSafety::Waits && self.blocks_drain(&outcome) {
+            return Some(self.abort());
+        }
         let fresh =
             || self.step.add.iter().copied().filter(|n| !self.observation.voters.contains(n));
         if let Some(node) = fresh().find(|node| !self.observation.learners.contains(node)) {
@@ -86,6 +90,17 @@ impl RunningMove<'_> {
         let alive = outcome.iter().filter(|node| !lost(node)).count();
         self.step.add.iter().any(|node| leaves(node) || is_stalled(node))
             || alive * 2 <= outcome.len()
+    }
+
+    /// Whether the move only removes active nodes, and keeps a draining one whose copy is missing.
+    fn blocks_drain(&self, outcome: &NodeSet) -> bool {
+        let view = self.view;
+        let is_missing =
+            |node| !self.reaches(node) || view.observed.broken.contains(&(self.shard, node));
+        self.step.remove.iter().all(|&node| view.state(node) == Some(NodeState::Active))
+            && outcome
+                .iter()
+                .any(|&it| view.state(it) == Some(NodeState::Draining) && is_missing(it))
     }
 
     /// The next step of aborting.

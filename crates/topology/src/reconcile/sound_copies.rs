@@ -11,7 +11,7 @@ use crate::topology::{Corruption, Move};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveSafety {
     Safe,
-    /// Safe once the unreachable voters of its outcome are back.
+    /// Safe once the unreachable or broken voters of its outcome are back.
     Waits,
     /// It removes a sound copy, and leaves too few.
     Unsafe,
@@ -29,9 +29,14 @@ impl View<'_> {
             step.remove.iter().any(|&node| counts(node))
                 && outcome.iter().filter(|&&node| counts(node)).count() < needed
         };
+        let answers = |node| self.is_sound(node) && self.observed.reaches(node);
+        let works = |node| self.is_sound(node) && !self.observed.broken.contains(&(shard, node));
         if leaves_too_few(&|node| self.is_sound(node)) {
             MoveSafety::Unsafe
-        } else if leaves_too_few(&|node| self.is_sound(node) && self.observed.reaches(node)) {
+        } else if leaves_too_few(&answers)
+            || leaves_too_few(&works)
+            || leaves_too_few(&|node| answers(node) && works(node))
+        {
             MoveSafety::Waits
         } else {
             MoveSafety::Safe

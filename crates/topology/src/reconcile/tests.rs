@@ -1,9 +1,11 @@
 //! Each row of the table in `running_move.rs`, and all other steps, by example.
 
+use proptest::prelude::{any, proptest};
+
 use super::*;
 use crate::node::Incarnation;
 use crate::shards::META_GROUP;
-use crate::testing::{active, new_node, place, put, set};
+use crate::testing::{active, any_change, new_node, place, put, set};
 use crate::topology::Move;
 use crate::topology::{Corruption, NewNode};
 
@@ -369,4 +371,47 @@ fn a_corrupt_node_leads_only_if_no_other_can() {
     assert_eq!(at_rest(&topology, 2, &[1], &[]), to(3));
     assert_eq!(at_rest(&topology, 2, &[1], &[3]), None);
     assert_eq!(at_rest(&topology, 1, &[], &[]), None);
+}
+
+#[test]
+fn a_move_waits_for_a_broken_copy_unless_that_is_drained() {
+    let mut topology = moving(&[4], &[2]);
+    let next = |topology: &Topology, broken| {
+        let mut observed = seen(topology, observation(1, &[1, 2, 3], &[4], &[broken]), &[]);
+        observed.broken.insert((SHARD, NodeId(broken)));
+        next_step(topology, &observed, Limits::default())
+    };
+    assert_eq!(next(&topology, 3), None);
+    assert_eq!(next(&topology, 2), voters(&[1, 3, 4]));
+    put(&mut topology, 3, NodeState::Draining);
+    assert_eq!(next(&topology, 3), Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) }));
+}
+
+proptest! {
+    #[test]
+    fn no_request_and_no_report_reaches_an_assertion(
+        rounds in proptest::collection::vec((any_change(), any::<[u8; 8]>()), 0..40),
+    ) {
+        let nodes = |bits: u8| (0..8_u64).filter(|id| bits >> id & 1 == 1).map(NodeId).collect::<NodeSet>();
+        let mut topology = moving(&[4], &[2]);
+        for (change, [kind, leader, voters, learners, behind, away, broken, rare]) in rounds {
+            let _ = topology.apply(&change);
+            let voters = match kind % 4 {
+                0 => nodes(voters),
+                _ => topology.groups[&SHARD].voters.clone(),
+            };
+            let report = ShardObservation {
+                voters,
+                learners: nodes(if kind < 128 { learners } else { 0 }),
+                caught_up: nodes(!(behind & rare)),
+                ..observation((leader % 6).into(), &[], &[], &[])
+            };
+            let mut observed = seen(&topology, report, &[(away % 16).into()]);
+            observed.nodes.insert(NodeId((away / 16).into()), Reachability::Lost);
+            observed.broken.extend(nodes(broken & rare).into_iter().map(|node| (SHARD, node)));
+            if let Some(Step::Log(change)) = next_step(&topology, &observed, Limits::default()) {
+                let _ = topology.apply(&change);
+            }
+        }
+    }
 }

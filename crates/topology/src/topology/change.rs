@@ -41,6 +41,8 @@ pub struct NewNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     AddNode(NewNode),
+    /// A recovery makes a removed node active again, under its old id.
+    ReadmitNode(NewNode),
     SetNodeState {
         node: NodeId,
         state: NodeState,
@@ -125,6 +127,7 @@ impl Topology {
     pub fn apply(&mut self, change: &Change) -> Result<Applied> {
         let applied = match change {
             Change::AddNode(new) => self.add_node(new),
+            Change::ReadmitNode(old) => self.readmit_node(old),
             Change::SetNodeState { node, state } => self.set_state(*node, *state),
             Change::ForceDrain { node } => self.force_drain(*node),
             Change::RemoveNode { node } => self.remove_node(*node),
@@ -140,7 +143,8 @@ impl Topology {
             Change::SetSetting { name, value } => self.set_setting(name, value.as_deref()),
         }?;
         if applied == Applied::Changed {
-            self.epoch = Epoch(self.epoch.0 + 1);
+            self.epoch = Epoch(self.epoch.0.saturating_add(1));
+            assert_eq!(self.validate(), Ok(()), "a change breaks the topology");
         }
         Ok(applied)
     }
@@ -161,6 +165,24 @@ impl Topology {
         self.check_addresses(node, &new.client, &new.peer)?;
         self.next_node = NodeId(next);
         self.nodes.insert(node, new.clone().joining());
+        Ok(Applied::Changed)
+    }
+
+    fn readmit_node(&mut self, old: &NewNode) -> Result<Applied> {
+        let node = old.id;
+        match self.nodes.get(&node).map(|known| known.incarnation) {
+            Some(known) if known == old.incarnation => {
+                return self.set_state(node, NodeState::Active);
+            }
+            Some(_) => return Err(Error::WrongIncarnation { node }),
+            None if node >= self.next_node => return Err(Error::UnknownNode { node }),
+            None => {}
+        }
+        if self.nodes.len() >= MAX_NODES {
+            return Err(Error::TooManyNodes { count: self.nodes.len() });
+        }
+        self.check_addresses(node, &old.client, &old.peer)?;
+        self.nodes.insert(node, Node { state: NodeState::Active, ..old.clone().joining() });
         Ok(Applied::Changed)
     }
 

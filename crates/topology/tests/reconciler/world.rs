@@ -133,9 +133,10 @@ impl World {
     pub fn put(&mut self, which: u8, state: NodeState) {
         let node = self.pick(which);
         let _ = self.topology.apply(&Change::SetNodeState { node, state }); // refused if it can't be
-        if state == NodeState::Draining {
-            self.log(&Change::note_leaving(node));
-        }
+        self.log(&match state {
+            NodeState::Draining => Change::note_leaving(node),
+            _ => Change::forget_leaving(node),
+        });
     }
 
     pub fn force_drain(&mut self, which: u8) {
