@@ -128,7 +128,10 @@ impl Survey {
                 && may_rewrite(compactor, segment, effort, now)
                 && up_to.is_none_or(|id| segment.id <= id)
         };
-        let stale: u64 = self.all.iter().map(|segment| self.garbage(segment)).sum();
+        // Stale records among kept entries are no reason to rewrite other segments again and again.
+        let released = || self.all.iter().filter(|segment| !segment.holds_entries());
+        let stale: u64 = released().map(|segment| self.garbage(segment)).sum();
+        let released: u64 = released().map(|segment| segment.records_length()).sum();
         let (trigger, least_share) = match effort {
             Effort::Busy => (u64::from(compactor.options.compaction_trigger), 50),
             Effort::Idle => (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50),
@@ -144,7 +147,7 @@ impl Survey {
         };
         let most = self.all.iter().filter(eligible).max_by_key(|s| self.garbage_share(s));
         if let Some(most) = most
-            && stale * 100 > self.records_length() * trigger
+            && stale * 100 > released * trigger
             && stale >= worthwhile
             && self.garbage_share(most) >= least_share
         {

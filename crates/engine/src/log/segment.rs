@@ -248,10 +248,10 @@ impl Segment {
         self.entries.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Undoes one [`hold_entry`](Segment::hold_entry).
-    pub fn release_entry(&self) {
-        let before = self.entries.fetch_sub(1, Ordering::AcqRel);
-        assert!(before > 0, "an entry is released once");
+    /// Undoes `count` calls of [`hold_entry`](Segment::hold_entry).
+    pub fn release_entries(&self, count: u64) {
+        let before = self.entries.fetch_sub(count, Ordering::AcqRel);
+        assert!(before >= count, "an entry is released once");
     }
 
     /// Whether a replicated log may read an entry in this segment.

@@ -88,7 +88,7 @@ impl ReplicatedLog {
                 let log = tables.replica(self.shard)?;
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
                 let due = log.places(next, up_to.next()).take(APPLIED_AT_ONCE);
-                let due: Vec<Place> = due.cloned().collect();
+                let due: Vec<Place> = due.collect();
                 // Before the keys change: compaction must store the commit before it removes replaced records.
                 log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
                 tables.has_unstored_commits |= !due.is_empty();
@@ -123,9 +123,7 @@ impl ReplicatedLog {
         let core = self.store.core();
         // The lock ensures that a checkpoint sees the entries in all segments or in none.
         let mut logs = LockedLogs::new(&core.contents, core.log_end.lock(), &core.replicas);
-        for place in places {
-            logs.tables.reflect(place);
-        }
+        logs.tables.reflect(self.shard, places);
         let log = logs.tables.replica(self.shard)?;
         log.applied = Some(last.id);
         log.state.config = config.or(log.state.config.take());

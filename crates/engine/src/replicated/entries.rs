@@ -160,8 +160,7 @@ impl LockedLogs<'_> {
         last: Option<EntryIndex>,
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
-        let is_kept = |place: &Place| last.is_some_and(|last| place.id.index <= last);
-        let kept = log.entries.partition_point(is_kept);
+        let kept = last.map_or(0, |last| log.count_before(EntryIndex(last.0.saturating_add(1))));
         let Some(first) = log.entries.get(kept) else { return Ok(()) };
         let applied = log.applied.is_some_and(|applied| applied.index >= first.id.index);
         assert!(!applied, "what is applied is committed, and is never truncated");
@@ -174,8 +173,8 @@ impl LockedLogs<'_> {
 
     /// Removes the entries from position `from` on from the tables.
     fn drop_entries(&mut self, shard: ShardId, from: usize) {
-        let dropped = self.tables.drop_from(shard, from);
-        self.note_reflected(dropped.iter().map(|place| &place.segment));
+        let segments = self.tables.drop_from(shard, from);
+        self.note_reflected(segments.iter());
     }
 
     pub(super) fn purge_entries(&mut self, shard: ShardId, up_to: EntryId) -> Result<()> {
@@ -202,8 +201,7 @@ impl LockedLogs<'_> {
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
         let mut state = log.state.clone();
-        let applied = log.applied.map(|applied| applied.index);
-        let kept = log.entries.partition_point(|place| Some(place.id.index) <= applied);
+        let kept = log.count_applied();
         if let Some(first) = log.entries.get(kept) {
             state.dead.push(dead_from(&self.contents.segments, first.first));
         }

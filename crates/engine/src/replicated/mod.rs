@@ -29,6 +29,7 @@ pub mod tables;
 mod apply;
 mod entries;
 mod lifecycle;
+mod places;
 pub mod replay;
 mod states;
 mod write;
@@ -207,6 +208,13 @@ impl KvStore {
         behind.map(|segment| core.replicas.entries_before(segment.id)).unwrap_or_default()
     }
 
+    /// For each replicated log, the approximate bytes of memory that its entries take.
+    pub fn memory_of_entries(&self) -> BTreeMap<ShardId, u64> {
+        let tables = self.core().replicas.lock();
+        let here = tables.shards.iter().filter(|(_, log)| log.is_here());
+        here.map(|(shard, log)| (*shard, log.entries.memory() as u64)).collect()
+    }
+
     /// The shards with a replicated log on this node.
     pub fn replicated_shards(&self) -> Vec<ShardId> {
         let tables = self.core().replicas.lock();
@@ -291,13 +299,24 @@ impl ReplicatedLog {
         let places: Vec<Place> = {
             let mut tables = core.replicas.lock();
             let log = tables.replica(self.shard)?;
-            let fits = |place: &&Place| {
+            let fits = |place: &Place| {
                 bytes += place.read_length();
                 bytes <= max_bytes || bytes == place.read_length()
             };
-            log.places(indexes.start, indexes.end).take_while(fits).cloned().collect()
+            log.places(indexes.start, indexes.end).take_while(fits).collect()
         };
+        read_ahead(&places);
         places.iter().map(read_entry).collect()
+    }
+
+    /// The bytes that [`read`](ReplicatedLog::read) reads for all kept entries from `index` on.
+    ///
+    /// # Errors
+    /// [`Error::NoReplica`].
+    pub fn bytes_from(&self, index: EntryIndex) -> Result<u64> {
+        let mut tables = self.store.core().replicas.lock();
+        let log = tables.replica(self.shard)?;
+        Ok(log.entries.bytes_from(log.count_before(index)))
     }
 
     /// Checks that these effects could be applied.
@@ -320,6 +339,19 @@ impl ReplicatedLog {
     /// Removes the log: this node no longer has a replica of the shard. Its keys remain.
     pub fn forget(&self) -> Result<()> {
         LockedLogs::change(self.store.core(), |logs| logs.forget_replica(self.shard))
+    }
+}
+
+/// Requests entries from the device together. A mapping would wait for each of their pages.
+fn read_ahead(places: &[Place]) {
+    const MAX_GAP: u64 = 4 << 10;
+    let are_close = |place: &Place, next: &Place| {
+        place.segment.id == next.segment.id && next.offset <= place.offset + place.length + MAX_GAP
+    };
+    for close in places.chunk_by(are_close) {
+        let (first, last) = (&close[0], &close[close.len() - 1]);
+        let length = last.offset + last.length - first.offset;
+        first.segment.file().will_need(first.offset, length as usize);
     }
 }
 

@@ -23,6 +23,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::codec::{Carries, EntryHeader, Presence, State};
+use super::places::Places;
 use super::tables::{Place, Replicas, ShardLog, Tables};
 use super::{LoggedPayload, read_entry};
 use crate::error::{Error, Result};
@@ -57,10 +58,10 @@ struct FoundLog {
     state_from: Option<SegmentId>,
     /// The newest committed entry.
     committed: Option<EntryIndex>,
-    /// All records that may be entries of this log, in the order in which they were written.
+    /// The oldest entries: they are committed, and the index reflects them.
+    reflected: Places,
+    /// All later records that may be entries of this log, in the order in which they were written.
     entries: VecDeque<(Place, Coverage)>,
-    /// Number of entries at the front that the index reflects.
-    reflected: usize,
 }
 
 impl FoundLog {
@@ -84,21 +85,26 @@ impl FoundLog {
             }
             !gone
         });
-        self.reflected = 0;
+        // A log loses entries only at its ends.
+        while self.reflected.get(0).is_some_and(|first| gone(&first)) {
+            self.reflected.remove_first(1, |_, _| ());
+        }
+        while self.reflected.last().is_some_and(|last| gone(&last)) {
+            self.reflected.pop();
+        }
         due
     }
 
     /// Returns the next committed entries that must be applied, and marks them as reflected.
     fn take_committed(&mut self) -> Vec<Place> {
         let mut due = Vec::new();
-        while let Some((place, coverage)) = self.entries.get_mut(self.reflected)
-            && Some(place.id.index) <= self.committed
+        while self.entries.front().is_some_and(|(place, _)| Some(place.id.index) <= self.committed)
+            && let Some((place, coverage)) = self.entries.pop_front()
         {
-            if *coverage == Coverage::Unknown {
-                *coverage = Coverage::Reflected;
+            if coverage == Coverage::Unknown {
                 due.push(place.clone());
             }
-            self.reflected += 1;
+            self.reflected.push(place);
         }
         due
     }
@@ -107,24 +113,27 @@ impl FoundLog {
     /// earlier entries are committed.
     fn note_reflected(&mut self) {
         let last = self.entries.iter().rev().find(|(_, coverage)| *coverage == Coverage::Reflected);
-        self.committed = self.committed.max(last.map(|(place, _)| place.id.index));
+        let last = last.map(|(place, _)| place.id).or(self.reflected.last_id());
+        self.committed = self.committed.max(last.map(|id| id.index));
     }
 
-    /// Removes the entries before a gap left by corruption. They are useless without the missing
-    /// ones.
-    fn drop_before_gap(&mut self) {
-        let index = |position: usize| self.entries[position].0.id.index;
-        let follows = |position: &usize| index(position - 1).next() == index(*position);
-        let begin = (1..self.entries.len()).rev().find(|position| !follows(position)).unwrap_or(0);
-        self.entries.drain(..begin);
+    /// Takes all entries after the last gap left by corruption. The others are useless without the
+    /// missing ones.
+    fn take_consecutive(&mut self) -> Places {
+        let mut all = std::mem::take(&mut self.reflected);
+        self.entries.drain(..).for_each(|(place, _)| all.push(place));
+        let index = |position: usize| all.get(position).map(|place| place.id.index);
+        let follows =
+            |position: &usize| index(position - 1).map(EntryIndex::next) == index(*position);
+        let begin = (1..all.count()).rfind(|position| !follows(position)).unwrap_or(0);
+        all.remove_first(begin, |_, _| ());
+        all
     }
 
     /// The newest entry known to be committed.
-    fn last_committed(&self) -> Option<EntryId> {
-        let count =
-            self.entries.partition_point(|(place, _)| Some(place.id.index) <= self.committed);
-        let last = count.checked_sub(1).map(|position| self.entries[position].0.id);
-        last.max(self.state.committed)
+    fn last_committed(&self, entries: &Places) -> Option<EntryId> {
+        let mut ids = entries.range(0..entries.count()).map(|place| place.id);
+        ids.rfind(|id| Some(id.index) <= self.committed).max(self.state.committed)
     }
 }
 
@@ -183,23 +192,21 @@ impl Replayed {
         tables.states_from = self.logs.values().filter_map(|log| log.state_from).min();
         let mut corruption = None;
         for (shard, mut found) in self.logs {
-            found.drop_before_gap();
+            let mut entries = found.take_consecutive();
             let purged = found.state.purged;
-            if let (Some(purged), Some((first, _))) = (purged, found.entries.front())
+            if let (Some(purged), Some(first)) = (purged, entries.get(0))
                 && first.id.index != purged.index.next()
             {
                 let detail = format!("the entries between {purged} and {} are missing", first.id);
                 corruption = Some(Error::corrupt(&first.segment.path, first.offset, detail));
             }
-            let committed = found.last_committed();
+            let committed = found.last_committed(&entries);
             let state = State { committed, ..found.state };
             let log = ShardLog { applied: committed.max(purged), state, ..ShardLog::default() };
             tables.shards.insert(shard, log);
-            for (place, coverage) in found.entries {
-                match coverage {
-                    Coverage::Reflected => tables.push_reflected(shard, place),
-                    Coverage::Unknown => tables.push(shard, place),
-                }
+            while let Some(place) = entries.get(0) {
+                entries.remove_first(1, |_, _| ());
+                tables.push(shard, place);
             }
             if let Some(log) = tables.shards.get_mut(&shard)
                 && let Err(error) = find_config(log)
@@ -226,9 +233,9 @@ fn without_truncations(mut state: State) -> State {
 fn find_config(log: &mut ShardLog) -> Result<()> {
     let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
     let known = log.state.config.as_ref().map_or(EntryIndex(0), |(id, _)| id.index.next());
-    let newest = log.places(known, next).filter(|place| place.carries == Carries::Config).last();
+    let newest = log.places(known, next).rfind(|place| place.carries == Carries::Config);
     if let Some(place) = newest
-        && let LoggedPayload::Config(bytes) = read_entry(place)?.payload
+        && let LoggedPayload::Config(bytes) = read_entry(&place)?.payload
     {
         log.state.config = Some((place.id, bytes));
     }

@@ -12,50 +12,25 @@
 //! - The entries of a shard have consecutive indexes, starting after `purged`.
 //! - `purged ≤ applied ≤ committed`. After an opening, `committed` may be lower, as it is read from
 //!   the log.
-//! - `pending` has exactly the entries that the index does not reflect.
+//! - `pending` has the first unapplied entry of each shard in each segment.
 //! - Each entry is counted in its segment, so that compaction does not rewrite the segment.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::codec::{Carries, Presence, State};
+use super::codec::{Presence, State};
+pub use super::places::Place;
+use super::places::Places;
 use crate::ids::{EntryId, EntryIndex, SegmentId, Sequence, ShardId};
 use crate::log::Segment;
 use crate::manifest::Role;
-use crate::store::deadline::HeldValues;
-
-/// The place of an entry in the log.
-#[derive(Clone, Debug)]
-pub struct Place {
-    pub id: EntryId,
-    /// The sequence of its header record.
-    pub first: Sequence,
-    pub segment: Arc<Segment>,
-    /// The offset of its header record.
-    pub offset: u64,
-    /// Total length of its records in bytes.
-    pub length: u64,
-    /// Length of its header record in bytes.
-    pub header: u64,
-    pub carries: Carries,
-    /// Values that its records refer to. They stay in place while the entry is kept.
-    pub values: Option<Arc<HeldValues>>,
-}
-
-impl Place {
-    /// Total length of its records and of the values that they refer to.
-    pub fn read_length(&self) -> u64 {
-        let values = self.values.iter().flat_map(|values| values.iter());
-        self.length + values.map(|value| value.place.length).sum::<u64>()
-    }
-
-    fn key(&self) -> PendingKey {
-        (self.segment.id, self.offset, self.first)
-    }
-}
 
 type PendingKey = (SegmentId, u64, Sequence);
+
+fn pending_key(place: &Place) -> PendingKey {
+    (place.segment.id, place.offset, place.first)
+}
 
 /// The replicated log of one shard.
 #[derive(Debug, Default)]
@@ -64,7 +39,7 @@ pub struct ShardLog {
     pub state: State,
     /// The newest applied entry.
     pub applied: Option<EntryId>,
-    pub entries: VecDeque<Place>,
+    pub entries: Places,
 }
 
 impl ShardLog {
@@ -75,21 +50,39 @@ impl ShardLog {
 
     /// The newest entry that was not truncated. It may be purged.
     pub fn last(&self) -> Option<EntryId> {
-        self.entries.back().map(|place| place.id).or(self.state.purged)
+        self.entries.last_id().or(self.state.purged)
     }
 
     /// The place of an entry, if it is kept.
-    pub fn place(&self, index: EntryIndex) -> Option<&Place> {
-        let first = self.entries.front()?.id.index;
+    pub fn place(&self, index: EntryIndex) -> Option<Place> {
+        let first = self.entries.first_id()?.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
+    /// The number of kept entries before `index`.
+    pub fn count_before(&self, index: EntryIndex) -> usize {
+        let first = self.entries.first_id().map_or(0, |id| id.index.0);
+        index.0.saturating_sub(first).min(self.entries.count() as u64) as usize
+    }
+
+    /// The number of kept entries that are applied.
+    pub fn count_applied(&self) -> usize {
+        self.applied.map_or(0, |applied| self.count_before(applied.index.next()))
+    }
+
     /// The places of the entries with indexes from `from` to below `to`.
-    pub fn places(&self, from: EntryIndex, to: EntryIndex) -> impl Iterator<Item = &Place> {
-        let first = self.entries.front().map_or(0, |place| place.id.index.0);
-        let at = |index: u64| (index.saturating_sub(first) as usize).min(self.entries.len());
-        let (from, to) = (at(from.0), at(to.0));
-        self.entries.range(from..to.max(from))
+    pub fn places(
+        &self,
+        from: EntryIndex,
+        to: EntryIndex,
+    ) -> impl DoubleEndedIterator<Item = Place> {
+        self.entries.range(self.count_before(from)..self.count_before(to))
+    }
+
+    /// The positions of the entries in a segment.
+    fn positions_in(&self, id: SegmentId) -> std::ops::Range<usize> {
+        self.entries.end_of_segments(|it| it.id < id)
+            ..self.entries.end_of_segments(|it| it.id <= id)
     }
 }
 
@@ -108,47 +101,55 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// Appends an entry that the index does not reflect.
+    /// Appends an entry. The index reflects it if its log has applied it.
     pub fn push(&mut self, shard: ShardId, place: Place) {
-        self.pending.insert(place.key());
-        self.push_reflected(shard, place);
-    }
-
-    /// Appends an entry that the index already reflects.
-    pub fn push_reflected(&mut self, shard: ShardId, place: Place) {
         place.segment.hold_entry();
         let log = self.shards.entry(shard).or_default();
-        let last = log.entries.back().map(|place| place.id.index);
-        assert!(last.is_none_or(|last| last.next() == place.id.index), "entries are consecutive");
-        log.entries.push_back(place);
+        let last = log.entries.last();
+        let follows = last.as_ref().is_none_or(|last| last.id.index.next() == place.id.index);
+        assert!(follows, "entries are consecutive");
+        let is_pending_here = |it: &Place| {
+            it.segment.id == place.segment.id && Some(it.id.index) > log.applied.map(|id| id.index)
+        };
+        if is_pending_here(&place) && !last.as_ref().is_some_and(is_pending_here) {
+            self.pending.insert(pending_key(&place));
+        }
+        log.entries.push(place);
     }
 
-    /// Records that the index reflects the entry.
-    pub fn reflect(&mut self, place: &Place) {
-        self.pending.remove(&place.key());
+    /// Records that the index reflects the next entries of a shard.
+    pub fn reflect(&mut self, shard: ShardId, places: &[Place]) {
+        for place in places {
+            self.pending.remove(&pending_key(place));
+        }
+        let after = |last: &Place| self.shards.get(&shard)?.place(last.id.index.next());
+        if let Some(next) = places.last().and_then(after) {
+            self.pending.insert(pending_key(&next));
+        }
     }
 
     /// Removes the entries up to `index`. Their header records are then stale.
     pub fn drop_until(&mut self, shard: ShardId, index: EntryIndex) {
         let log = self.shards.entry(shard).or_default();
-        let kept = log.entries.partition_point(|place| place.id.index <= index);
-        for place in log.entries.drain(..kept) {
-            place.segment.release_entry();
-            place.segment.add_stale(place.header);
-        }
+        log.entries.remove_first(log.count_before(index.next()), |place, count| {
+            place.segment.release_entries(count);
+            place.segment.add_stale(place.header * count);
+        });
     }
 
-    /// Removes the entries from position `from` on. They will never take effect.
-    pub fn drop_from(&mut self, shard: ShardId, from: usize) -> Vec<Place> {
+    /// Removes the unapplied entries from position `from` on, and returns their segments.
+    pub fn drop_from(&mut self, shard: ShardId, from: usize) -> Vec<Arc<Segment>> {
         let log = self.shards.entry(shard).or_default();
-        let dropped: Vec<Place> = log.entries.drain(from..).collect();
-        for place in &dropped {
-            place.segment.release_entry();
-            if self.pending.remove(&place.key()) {
-                place.segment.add_stale(place.length);
-            }
+        let mut segments = BTreeMap::new();
+        while log.entries.count() > from
+            && let Some(place) = log.entries.pop()
+        {
+            self.pending.remove(&pending_key(&place));
+            place.segment.release_entries(1);
+            place.segment.add_stale(place.length);
+            segments.insert(place.segment.id, place.segment);
         }
-        dropped
+        segments.into_values().collect()
     }
 
     /// The offset below which the index reflects a segment whose records end at `end`.
@@ -235,7 +236,7 @@ impl Replicas {
     pub fn entries_in(&self, segment: SegmentId) -> Vec<(ShardId, EntryIndex)> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
-            let last = log.entries.iter().rev().find(|place| place.segment.id == segment)?;
+            let last = log.entries.range(log.positions_in(segment)).next_back()?;
             Some(last.id.index)
         };
         tables.shards.iter().filter_map(|(shard, log)| Some((*shard, last(log)?))).collect()
@@ -245,8 +246,8 @@ impl Replicas {
     pub fn entries_before(&self, segment: SegmentId) -> BTreeMap<ShardId, EntryIndex> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
-            let older = log.entries.partition_point(|place| place.segment.id < segment);
-            older.checked_sub(1).map(|position| log.entries[position].id.index)
+            let older = log.entries.end_of_segments(|it| it.id < segment);
+            Some(log.entries.get(older.checked_sub(1)?)?.id.index)
         };
         tables.shards.iter().filter_map(|(shard, log)| Some((*shard, last(log)?))).collect()
     }
@@ -254,9 +255,11 @@ impl Replicas {
     /// The entries in this segment that the index does not reflect.
     pub fn unapplied_in(&self, segment: SegmentId) -> Vec<Place> {
         let tables = self.lock();
-        let all = tables.shards.values().flat_map(|log| &log.entries);
-        let here = all.filter(|place| place.segment.id == segment);
-        here.filter(|place| tables.pending.contains(&place.key())).cloned().collect()
+        let unapplied = tables.shards.values().flat_map(|log| {
+            let here = log.positions_in(segment);
+            log.entries.range(here.start.max(log.count_applied())..here.end)
+        });
+        unapplied.collect()
     }
 
     /// Whether the next opening must read all of `segment`, even if the index reflects it.

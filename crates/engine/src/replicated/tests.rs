@@ -379,3 +379,38 @@ fn what_is_said_of_effects_is_what_a_log_says_of_an_entry() {
         assert_eq!((check_effects(&batch).is_ok(), appended.is_ok()), (is_taken, is_taken));
     }
 }
+
+#[test]
+fn a_long_log_takes_little_memory_also_after_a_restart() {
+    const COUNT: u64 = 20_000;
+    let open = |disk: &SimDisk| {
+        let options = Options::tiny().segment_size(512 << 10).durability(Durability::Os);
+        KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap()
+    };
+    let disk = SimDisk::new();
+    let store = open(&disk);
+    let log = store.create_replica(ShardId(1)).unwrap();
+    for index in 0..COUNT {
+        let mut batch = WriteBatch::new();
+        batch.set("key", index.to_le_bytes());
+        log.append(&[NewEntry { id: id(index), payload: Payload::Effects(&batch) }]).unwrap();
+    }
+    let length = log.bytes_from(EntryIndex(COUNT - 1)).unwrap();
+    log.apply(EntryIndex(15_000)).unwrap();
+    log.purge(id(1_499)).unwrap();
+    log.truncate_after(Some(EntryIndex(17_999))).unwrap();
+    store.sync().unwrap();
+    for store in [open(&disk.crashed_image(CrashPlan::LoseUnsynced)), store] {
+        let log = store.create_replica(ShardId(1)).unwrap();
+        let entries = log.read(EntryIndex(0)..EntryIndex(COUNT), u64::MAX).unwrap();
+        assert!(entries.iter().map(|entry| entry.id.index.0).eq(1_500..18_000));
+        let bytes = [0, 7_000, COUNT].map(|from| log.bytes_from(EntryIndex(from)).unwrap());
+        assert_eq!(bytes, [16_500 * length, 11_000 * length, 0]);
+        assert!(store.memory_of_entries()[&ShardId(1)] < 13 * 16_500);
+        assert!(store.core().replicas.first_pending().is_some());
+        log.apply(EntryIndex(17_999)).unwrap();
+        assert_eq!(store.core().replicas.first_pending(), None);
+        log.purge(id(17_999)).unwrap();
+        assert_eq!(store.memory_of_entries()[&ShardId(1)], 0);
+    }
+}

@@ -1,0 +1,233 @@
+//! The places of many entries, in 12 bytes each. A log keeps millions for a follower that is away.
+//!
+//! ```text
+//!  run: the place of its first entry │ offset, length, sequence │ offset, length, sequence │ …
+//! ```
+//!
+//! The entries of a run have consecutive indexes, and differ in nothing else than these three numbers.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::codec::Carries;
+use crate::ids::{EntryId, EntryIndex, Sequence};
+use crate::log::Segment;
+use crate::store::deadline::HeldValues;
+
+/// Maximum number of entries in a run.
+const RUN_LENGTH: usize = 1024;
+/// Approximate memory of a held value, with its part of the list.
+const VALUE_MEMORY: usize = 256;
+
+/// The place of an entry in the log.
+#[derive(Clone, Debug)]
+pub struct Place {
+    pub id: EntryId,
+    /// The sequence of its header record.
+    pub first: Sequence,
+    pub segment: Arc<Segment>,
+    /// The offset of its header record.
+    pub offset: u64,
+    /// Total length of its records in bytes.
+    pub length: u64,
+    /// Length of its header record in bytes.
+    pub header: u64,
+    pub carries: Carries,
+    /// Values that its records refer to. They stay in place while the entry is kept.
+    pub values: Option<Arc<HeldValues>>,
+}
+
+impl Place {
+    /// Total length of its records and of the values that they refer to.
+    pub fn read_length(&self) -> u64 {
+        let values = self.values.iter().flat_map(|values| values.iter());
+        self.length + values.map(|value| value.place.length).sum::<u64>()
+    }
+}
+
+/// Places in the order of the log. Positions count from the first one.
+#[derive(Debug, Default)]
+pub struct Places {
+    /// None is empty.
+    runs: VecDeque<Run>,
+    /// The sum of [`Run::memory`].
+    memory: usize,
+}
+
+#[derive(Debug)]
+struct Run {
+    /// The entry that began the run. It may be removed.
+    head: Place,
+    /// The number of removed entries at its front.
+    removed: usize,
+    items: Vec<Item>,
+    /// The entries before `head` and their bytes, since there were no runs.
+    entries_before: usize,
+    bytes_before: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    offset: u32,
+    length: u32,
+    /// Counted from the sequence of the head.
+    sequence: u32,
+}
+
+impl Item {
+    fn of(place: &Place, head: &Place) -> Option<Item> {
+        Some(Item {
+            offset: place.offset.try_into().ok()?,
+            length: place.length.try_into().ok()?,
+            sequence: place.first.0.checked_sub(head.first.0)?.try_into().ok()?,
+        })
+    }
+}
+
+impl Run {
+    fn id(&self, number: usize) -> EntryId {
+        EntryId { index: EntryIndex(self.head.id.index.0 + number as u64), ..self.head.id }
+    }
+
+    fn place(&self, number: usize) -> Place {
+        let Item { offset, length, sequence } = self.items[number];
+        let (id, first) = (self.id(number), Sequence(self.head.first.0 + u64::from(sequence)));
+        Place { id, first, offset: offset.into(), length: length.into(), ..self.head.clone() }
+    }
+
+    /// `None` if the place cannot continue this run.
+    fn next_item(&self, place: &Place) -> Option<Item> {
+        let kind = |it: &Place| (it.segment.id, it.header, it.carries);
+        let continues = self.items.len() < RUN_LENGTH
+            && place.id == self.id(self.items.len())
+            && kind(place) == kind(&self.head)
+            && place.values.is_none()
+            && self.head.values.is_none();
+        Item::of(place, &self.head).filter(|_| continues)
+    }
+
+    fn start(&self) -> usize {
+        self.entries_before + self.removed
+    }
+
+    fn end(&self) -> usize {
+        self.entries_before + self.items.len()
+    }
+
+    /// The bytes of all entries before item `number`, with the values that they refer to.
+    fn bytes_until(&self, number: usize) -> u64 {
+        let values = self.head.read_length() - self.head.length;
+        let lengths = self.items[..number].iter().map(|item| u64::from(item.length) + values);
+        self.bytes_before + lengths.sum::<u64>()
+    }
+
+    /// Without its items.
+    fn memory(&self) -> usize {
+        let values = self.head.values.as_ref().map_or(0, |values| values.iter().count());
+        size_of::<Run>() + values * VALUE_MEMORY
+    }
+}
+
+impl Places {
+    fn start(&self) -> usize {
+        self.runs.front().map_or(0, Run::start)
+    }
+
+    fn end(&self) -> usize {
+        self.runs.back().map_or(0, Run::end)
+    }
+
+    pub fn count(&self) -> usize {
+        self.end() - self.start()
+    }
+
+    /// Approximate bytes of memory.
+    pub fn memory(&self) -> usize {
+        self.memory + self.count() * size_of::<Item>()
+    }
+
+    pub fn first_id(&self) -> Option<EntryId> {
+        self.runs.front().map(|run| run.id(run.removed))
+    }
+
+    pub fn last_id(&self) -> Option<EntryId> {
+        self.runs.back().map(|run| run.id(run.items.len() - 1))
+    }
+
+    /// The run with a position, and the number of its item.
+    fn find(&self, position: usize) -> Option<(&Run, usize)> {
+        let wanted = self.start().checked_add(position)?;
+        let run = self.runs.get(self.runs.partition_point(|run| run.end() <= wanted))?;
+        Some((run, wanted - run.entries_before))
+    }
+
+    pub fn get(&self, position: usize) -> Option<Place> {
+        self.find(position).map(|(run, number)| run.place(number))
+    }
+
+    pub fn last(&self) -> Option<Place> {
+        self.runs.back().map(|run| run.place(run.items.len() - 1))
+    }
+
+    pub fn range(&self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Place> {
+        positions.filter_map(|position| self.get(position))
+    }
+
+    /// The positions of the entries in the first segments, for which `is_early` is true, end here.
+    pub fn end_of_segments(&self, is_early: impl Fn(&Segment) -> bool) -> usize {
+        let later = self.runs.get(self.runs.partition_point(|run| is_early(&run.head.segment)));
+        later.map_or(self.end(), Run::start) - self.start()
+    }
+
+    fn all_bytes(&self) -> u64 {
+        self.runs.back().map_or(0, |run| run.bytes_until(run.items.len()))
+    }
+
+    /// The sum of [`Place::read_length`] from a position on.
+    pub fn bytes_from(&self, position: usize) -> u64 {
+        self.find(position).map_or(0, |(run, number)| self.all_bytes() - run.bytes_until(number))
+    }
+
+    pub fn push(&mut self, place: Place) {
+        if let Some(run) = self.runs.back_mut() {
+            match run.next_item(&place) {
+                Some(item) => return run.items.push(item),
+                None => run.items.shrink_to_fit(),
+            }
+        }
+        let item = Item::of(&place, &place).expect("a segment is shorter than 4 GiB");
+        let (entries_before, bytes_before) = (self.end(), self.all_bytes());
+        let run = Run { head: place, removed: 0, items: vec![item], entries_before, bytes_before };
+        self.memory += run.memory();
+        self.runs.push_back(run);
+    }
+
+    /// Removes the first entries. Calls `removed` for each number of them that have the segment and
+    /// the length of the header of one place.
+    pub fn remove_first(&mut self, mut count: usize, mut removed: impl FnMut(&Place, u64)) {
+        while let Some(run) = self.runs.front_mut().filter(|_| count > 0) {
+            let here = count.min(run.items.len() - run.removed);
+            removed(&run.head, here as u64);
+            (run.removed, count) = (run.removed + here, count - here);
+            if run.removed == run.items.len() {
+                self.memory -= run.memory();
+                self.runs.pop_front();
+            }
+        }
+        if self.runs.capacity() > 4 * self.runs.len().max(4) {
+            self.runs.shrink_to_fit();
+        }
+    }
+
+    pub fn pop(&mut self) -> Option<Place> {
+        let last = self.last()?;
+        let run = self.runs.back_mut()?;
+        run.items.pop();
+        if run.removed == run.items.len() {
+            self.memory -= run.memory();
+            self.runs.pop_back();
+        }
+        Some(last)
+    }
+}
