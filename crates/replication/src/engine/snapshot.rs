@@ -164,7 +164,7 @@ impl Install {
 impl Drop for Install {
     fn drop(&mut self) {
         let mut incoming = self.into.incoming();
-        let left = incoming.remove(&self.shard).unwrap_or_default().saturating_sub(1);
+        let left = incoming.remove(&self.shard).expect("each installation is counted") - 1;
         if left > 0 {
             incoming.insert(self.shard, left);
         }

@@ -67,6 +67,7 @@ impl EntryCache {
             while kept.bytes > share || kept.entries.len() > MAX_ENTRIES {
                 kept.drop_first();
             }
+            assert!(!kept.entries.is_empty() || kept.bytes == 0, "the bytes are those of entries");
         });
     }
 

@@ -105,7 +105,8 @@ impl Gate {
         }
         let mut permit = SnapshotPermit { gate: Arc::clone(self), records: None };
         permit.records = Some(Arc::clone(&self.records).write_owned().await);
-        self.turns.fetch_add(1, Ordering::AcqRel);
+        let turns = self.turns.fetch_add(1, Ordering::AcqRel);
+        assert!(turns.is_multiple_of(2), "one snapshot is received at a time");
         drop(self.writing.lock().await);
         Ok(permit)
     }
@@ -149,6 +150,7 @@ impl Gate {
     ) -> Result<()> {
         let records = Arc::clone(&self.records).write_owned().await;
         let applying = Arc::clone(&self.applying).lock_owned().await;
+        assert!(self.snapshots().is_some(), "no entry is applied while a snapshot is received");
         if self.is_sealed() {
             return Err(Error::Closed);
         }
@@ -209,6 +211,7 @@ impl Gate {
 
     /// After [`seal`](Gate::seal): waits until no entry is applied and no chunk is written.
     pub async fn wait_quiet(&self) {
+        assert!(self.is_sealed(), "only a sealed gate stays quiet");
         drop(self.applying.lock().await);
         drop(self.writing.lock().await);
     }

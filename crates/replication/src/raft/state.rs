@@ -80,7 +80,11 @@ impl State {
     /// Calls `done` once the proposed entry is applied here, or at once if it was refused.
     pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: Done) {
         match proposed {
-            Ok(id) => self.pending.push_back((id, done)),
+            Ok(id) => {
+                let is_newest = self.pending.back().is_none_or(|(last, _)| last.index < id.index);
+                assert!(is_newest, "proposals wait in the order of their entries");
+                self.pending.push_back((id, done));
+            }
             Err(error) => self.outcomes.push((done, Err(error))),
         }
     }
@@ -112,6 +116,8 @@ impl State {
 
     /// The entries up to `index` are applied.
     pub fn applied(&mut self, index: EntryIndex) {
+        let committed = self.raft.last_committed().map(|id| id.index);
+        assert!(Some(index) <= committed, "only committed entries are applied");
         self.raft.applied(index);
         let count = self.pending.partition_point(|(id, _)| id.index <= index);
         self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
@@ -148,7 +154,8 @@ impl State {
         if let Some(watchers) =
             self.watchers.as_ref().filter(|it| !self.has_leadership(&it.borrow()))
         {
-            watchers.send_replace(self.leadership());
+            let before = watchers.send_replace(self.leadership());
+            assert!(before.term <= self.raft.term(), "the published term never falls");
         }
         self.watchers.take_if(|_| self.stopped.is_some());
     }
@@ -176,6 +183,7 @@ impl State {
 
     /// Takes the outputs of the core. Writes are left for the writer.
     pub fn take_actions(&mut self, shard: ShardId) -> Actions {
+        assert!(self.stopped.is_none(), "the core gets no input after a stop");
         let mut requests = Vec::new();
         for output in self.raft.outputs() {
             match output {

@@ -181,6 +181,7 @@ async fn install_snapshot(
     Incoming { install, permit: _permit, .. }: Incoming,
 ) -> Result<Response, Error> {
     let _installing = replica.gate.install().await?;
+    assert!(replica.gate.snapshots().is_none(), "the gate is closed until the log is reset");
     let (begun, written) = replica.step(|state| {
         let begun = state.raft.begin_install(leader, term, base);
         (begun, state.raft.written())
