@@ -7,7 +7,9 @@
 //!
 //! All shards share one log and the syncer completes in order, so no write is durable before an
 //! earlier one. Proposals that arrive while the task works share the next request to a follower.
+//! Entries that have left the cache are read on other threads, so no write waits for them.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,9 @@ use aryavarth::Fullness;
 #[cfg(feature = "simulation")]
 use aryavarth::planted::{Planted, is_planted};
 use aryavarth_raft::{Delivery, WriteCount};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::task::JoinHandle;
 
 use crate::entry_log::{EntryIndex, EntryLog, NewEntry, Payload};
@@ -38,18 +43,33 @@ const INLINE_WORK: usize = 4096;
 /// Bytes per second of the slowest disk that does not count as stalled.
 const SLOWEST_DISK: u64 = 4 << 20;
 
+/// Entries from the log, for a follower.
+struct LogRead {
+    to: NodeId,
+    delivery: Delivery,
+    entries: Result<Vec<Entry>>,
+}
+
 pub(crate) struct Writer {
     replica: Arc<Replica>,
     syncer: Syncer,
     /// The task that purges corrupt entries.
     purging: Option<JoinHandle<()>>,
+    /// The followers whose entries are being read.
+    reading: BTreeSet<NodeId>,
 }
 
 impl Writer {
     /// Starts the task. It ends when the replica stops.
     pub fn start(replica: &Arc<Replica>, syncer: Syncer) {
-        let writing = Arc::clone(&replica.writing).try_lock_owned();
-        let mut writer = Writer { replica: Arc::clone(replica), syncer, purging: None };
+        let writing =
+            Arc::clone(&replica.writing).try_lock_owned().expect("a replica has one writer");
+        let mut writer = Writer {
+            replica: Arc::clone(replica),
+            syncer,
+            purging: None,
+            reading: BTreeSet::new(),
+        };
         let halt = HaltOnDrop(Arc::clone(replica));
         runtime::spawn(async move {
             if let Err(error) = writer.run().await {
@@ -61,6 +81,7 @@ impl Writer {
 
     async fn run(&mut self) -> Result<()> {
         let (mut writes, mut deliveries) = (Vec::new(), Vec::new());
+        let mut reads = FuturesUnordered::new();
         loop {
             {
                 // Both under one lock: the entries to deliver exist after these writes.
@@ -77,9 +98,14 @@ impl Writer {
             }
             self.replica.state().write_deadline = None;
             for delivery in deliveries.drain(..) {
-                self.deliver(&delivery).await?;
+                reads.extend(self.deliver(delivery)?);
             }
-            self.replica.to_write.notified().await;
+            let read = tokio::select! {
+                biased;
+                Some(read) = reads.next(), if !self.reading.is_empty() => read,
+                () = self.replica.to_write.notified() => continue,
+            };
+            self.deliver_read(read)?;
         }
     }
 
@@ -151,28 +177,40 @@ impl Writer {
         });
     }
 
-    async fn deliver(&mut self, delivery: &Delivery) -> Result<()> {
-        let (to, indexes) = match delivery {
-            Delivery::Snapshot { to } => return self.begin_snapshot(*to),
-            Delivery::Entries { to, indexes, .. } => (*to, indexes),
+    /// Sends what a follower needs, or returns the read that must finish first.
+    fn deliver(&mut self, delivery: Delivery) -> Result<Option<BoxFuture<'static, LogRead>>> {
+        let (to, Range { start, end }) = match &delivery {
+            Delivery::Snapshot { to } => return self.begin_snapshot(*to).map(|()| None),
+            Delivery::Entries { to, .. } if self.reading.contains(to) => return Ok(None),
+            Delivery::Entries { to, indexes, .. } => (*to, indexes.clone()),
         };
-        let end = indexes.end.min(EntryIndex(indexes.start.0 + REQUEST_ENTRIES));
-        let mut entries = self.replica.cache.read(indexes.start..end, REQUEST_BYTES);
-        if entries.is_empty() && !indexes.is_empty() {
-            let (log, indexes) = (Arc::clone(&self.replica.log), indexes.start..end);
-            match runtime::blocking(move || read_log(log.as_ref(), indexes))
-                .await
-                .map_err(fenced)?
-            {
-                Ok(read) => entries = read,
-                // A snapshot may have replaced the log meanwhile.
-                Err(_) if !self.replica.state().raft.is_due(delivery) => return Ok(()),
-                Err(Error::Store(error)) if is_lost(&error) => {
-                    return self.skip_corrupt(to, &error);
-                }
-                Err(error) => return Err(error),
-            }
+        let indexes = start..end.min(EntryIndex(start.0 + REQUEST_ENTRIES));
+        let cached = self.replica.cache.read(indexes.clone(), REQUEST_BYTES);
+        if !cached.is_empty() || indexes.is_empty() {
+            return self.send(&delivery, cached).map(|()| None);
         }
+        self.reading.insert(to);
+        let log = Arc::clone(&self.replica.log);
+        Ok(Some(Box::pin(async move {
+            let read = runtime::blocking(move || read_log(log.as_ref(), indexes)).await;
+            LogRead { to, delivery, entries: read.unwrap_or_else(|error| Err(fenced(error))) }
+        })))
+    }
+
+    fn deliver_read(&mut self, LogRead { to, delivery, entries }: LogRead) -> Result<()> {
+        self.reading.remove(&to);
+        match entries {
+            Ok(entries) => self.send(&delivery, entries),
+            // A purge, a snapshot or another leader may have changed the log meanwhile.
+            Err(_) if !self.replica.state().raft.is_due(&delivery) => Ok(()),
+            Err(Error::Store(error)) if is_lost(&error) => self.skip_corrupt(to, &error),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn send(&self, delivery: &Delivery, entries: Vec<Entry>) -> Result<()> {
+        let follows = |entry: &Entry, next: &Entry| entry.id.index.next() == next.id.index;
+        assert!(entries.is_sorted_by(follows), "the cache and the log have no gaps");
         let work: usize = entries.iter().map(work_of).sum();
         match self.replica.step(|state| state.raft.send_entries(delivery, entries))? {
             Some(request) if work > INLINE_WORK => runtime::in_place(|| self.replica.send(request)),
