@@ -242,7 +242,7 @@ impl Member {
         spawn(ReplicaMaintainer::new(self).run());
         spawn(SplitAdopter::new(self).run());
         spawn(UsageMeter::new(lifetime, context, knowledge, usages).run());
-        spawn(LogPurger::new(lifetime, context, node).run());
+        spawn(LogPurger::new(lifetime, context, node, usages).run());
         spawn(Arc::clone(&self.rollback).save_positions(Arc::clone(lifetime)));
         spawn(TimeMarkKeeper::new(lifetime, node, knowledge, clocks, transfers, corruption).run());
         spawn(FitnessWatcher::new(lifetime, health, transfers).run());

@@ -46,7 +46,7 @@ pub struct ClusterOptions {
 pub struct Policy {
     /// After this long without a heartbeat, a node is removed; `None`: never.
     pub lost_after: Option<Duration>,
-    /// Entries that each Raft log keeps for followers that fall behind.
+    /// Most entries that each Raft log keeps for followers that fall behind.
     pub log_keep: u64,
     /// The time in which all records are read to find corruption; `None`: never.
     pub scrub_period: Option<Duration>,

@@ -32,6 +32,9 @@ pub struct Request {
     pub term: u64,
     #[prost(uint32, tag = "11")]
     pub lease_ms: u32,
+    /// From a leader: the first entry that some member may lack.
+    #[prost(uint64, optional, tag = "15")]
+    pub first_needed: ::core::option::Option<u64>,
     #[prost(oneof = "request::Body", tags = "5, 6, 7, 8, 9, 10")]
     pub body: ::core::option::Option<request::Body>,
 }

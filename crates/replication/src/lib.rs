@@ -71,4 +71,5 @@ pub use security::handshake::Secret;
 pub use security::identity::{ClusterId, Identity, Incarnation, NodeId, Refusal, Roster};
 pub use security::tls::{Certificates, Tls};
 pub use snapshot::progress::SnapshotProgress;
+pub use snapshot::throttle::Urgency;
 pub use store::{NodeStore, ShardData, ShardInstall};

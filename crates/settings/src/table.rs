@@ -251,8 +251,8 @@ settings! {
         /// last restart of any node; 0s for never
         "finalize-after" finalize_after: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
-        /// Number of entries that the Raft log of a shard keeps for slow followers
-        "raft-log-keep" raft_log_keep: u32 = 10_000, [0, 100_000_000] "entries", Live;
+        /// Most entries that a Raft log keeps for a follower, while a snapshot would be larger
+        "raft-log-keep" raft_log_keep: u32 = 100_000_000, [0, 100_000_000] "entries", Live;
         /// Time in which a node checks all its records for corruption once; 0s for never
         "scrub-period" scrub_period: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;

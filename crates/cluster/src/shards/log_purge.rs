@@ -1,14 +1,15 @@
-//! How much of each Raft log is kept: enough for followers that were offline briefly, but not so
-//! much that compaction cannot free space.
+//! How much of each Raft log is kept: what other members lack, and a short tail.
 //!
 //! ```text
-//!      purged      goal                       applied     last
-//!  … gone ─┤ can go  ├─ `raft-log-keep` entries ─┤─────────┤
-//!                  └── on the leader: not beyond what a follower that answers still lacks,
-//!                      unless that is more than ten times as much
+//!      purged     goal                              applied     last
+//!  … gone ─┤ can go ├─ missed by a member ─┼─ the tail ─┤─────────┤
+//!                   └──── at most `raft-log-keep` ──────┘
 //! ```
 //!
-//! A segment with entries that were not purged cannot be compacted. So less is kept in some cases:
+//! `missed_entries.rs` limits the first part. Beyond these limits, a leader keeps up to ten tails for
+//! a follower that answers.
+//!
+//! A segment with entries that were not purged cannot be compacted. So the tail may be shorter:
 //! - a tenth, if there is much to compact;
 //! - hardly any, if the disk is full;
 //! - nothing that is old, by the bytes that were written after it: large values would fill the disk
@@ -23,16 +24,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, Stats};
-use aryavarth_replication::{EntryIndex, GroupStatus, MemberStatus, Node, Role, Timeout};
-use aryavarth_topology::{META_GROUP, NodeId, ShardId};
+use aryavarth_replication::{EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout};
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
+use parking_lot::Mutex;
 
+use super::missed_entries::{Allowance, CHEAP_FOR_NODE, Missed};
 use crate::lifetime::Lifetime;
 use crate::node::NodeContext;
 use crate::tasks::{all, spawn};
 
 /// Interval between two purges.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// After this silence, nothing is kept for a follower.
+/// After this silence, no longer tail is kept for a follower.
 const SILENCE: Timeout = Timeout::from_secs(5);
 /// Checks without progress, after which nothing is kept for a member that received a snapshot.
 const LOOKS_IN_VAIN: u32 = 10;
@@ -42,10 +45,10 @@ const META_KEEP: u64 = 100;
 const FOR_THE_SLOW: u64 = 10;
 /// Fewer entries are not worth a purge.
 const LEAST: u64 = 64;
-/// An entry is old if more bytes than the node's data has were logged after it, over all shards: for
-/// a follower that lacks it, a snapshot is smaller. At least this many bytes are kept,
-const LEAST_KEPT: u64 = 64 << 20;
-/// and at most this many,
+/// Entries that are kept although all members have them.
+const TAIL: u64 = 1_000;
+/// An entry of the tail is old if more bytes than the node's data has were logged after it, over all
+/// shards. At most this many bytes are kept,
 const MOST_KEPT: u64 = 1 << 30;
 /// or this fraction of the node's log.
 const MOST_KEPT_PART: u64 = 8;
@@ -103,6 +106,7 @@ pub(crate) struct LogPurger {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
     node: Arc<Node>,
+    usages: Arc<Mutex<Usages>>,
     receivers: SnapshotReceivers,
 }
 
@@ -111,11 +115,13 @@ impl LogPurger {
         lifetime: &Arc<Lifetime>,
         context: &NodeContext,
         node: &Arc<Node>,
+        usages: &Arc<Mutex<Usages>>,
     ) -> LogPurger {
         LogPurger {
             lifetime: Arc::clone(lifetime),
             context: context.clone(),
             node: Arc::clone(node),
+            usages: Arc::clone(usages),
             receivers: SnapshotReceivers::default(),
         }
     }
@@ -131,8 +137,9 @@ impl LogPurger {
 
     /// Purges all groups, where it is worthwhile.
     pub(crate) async fn purge_once(&mut self) {
-        let keep = self.context.host.policy().log_keep;
-        let stats = self.context.store.stats();
+        let most = self.context.host.policy().log_keep;
+        let (keep, stats) = (most.min(TAIL), self.context.store.stats());
+        let allowance = Allowance::of(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
         // With some margin: otherwise a little would be purged each time.
@@ -148,17 +155,19 @@ impl LogPurger {
         };
         let mut purges = Vec::new();
         for group in self.node.groups() {
-            let keep = if group.shard() == META_GROUP { keep.min(META_KEEP) } else { keep };
+            let most = if group.shard() == META_GROUP { most.min(META_KEEP) } else { most };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
             let status = group.status();
             let Some(goal) = goal(
                 &status,
-                (keep, old),
+                (keep.min(most), old),
                 self.context.options.timing.of(SILENCE),
                 &mut self.receivers,
             ) else {
                 continue;
             };
+            let first_kept = self.missed(&group).and_then(|missed| allowance.first_kept(&missed));
+            let Some(goal) = short_of(first_kept, goal, &status, most) else { continue };
             purges.push(spawn(async move {
                 if let Err(error) = group.purge(EntryIndex(goal)).await {
                     tracing::debug!(shard = %group.shard(), %error, "the log was not purged");
@@ -167,11 +176,32 @@ impl LogPurger {
         }
         all(purges).await;
     }
+
+    /// `None` if the replica was removed.
+    fn missed(&self, group: &Group) -> Option<Missed> {
+        let (shard, first) = (group.shard(), group.first_needed());
+        let bytes = self.context.store.existing_replica(shard)?.bytes_from(first).ok()?;
+        let size = self.usages.lock().get(&shard).and_then(|usage| usage.bytes);
+        Some(Missed { shard, first, bytes, shard_bytes: size.map(|it| it.total + it.error) })
+    }
+}
+
+/// Lowers a goal, so that the entries from `first_kept` on stay, but at most `most` applied ones.
+fn short_of(
+    first_kept: Option<EntryIndex>,
+    goal: u64,
+    status: &GroupStatus,
+    most: u64,
+) -> Option<u64> {
+    let Some(EntryIndex(first_kept)) = first_kept else { return Some(goal) };
+    let oldest = next(status.applied.map(|id| id.index.0)).saturating_sub(most);
+    let until = first_kept.max(oldest).min(goal + 1);
+    (until > next(status.purged.map(|id| id.index.0))).then(|| until - 1)
 }
 
 /// The bytes at the end of the node's log whose entries are not old.
 fn kept_bytes(stats: &Stats) -> u64 {
-    stats.live_bytes.clamp(LEAST_KEPT, MOST_KEPT.max(stats.log_bytes / MOST_KEPT_PART))
+    stats.live_bytes.clamp(CHEAP_FOR_NODE, MOST_KEPT.max(stats.log_bytes / MOST_KEPT_PART))
 }
 
 /// The number of entries up to and including this one.

@@ -291,7 +291,8 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     for place in two {
         let member = Arc::clone(place.running().member());
         world.eventually("the log is purged", || {
-            let mut purger = LogPurger::new(&member.lifetime, &member.context, &member.node);
+            let mut purger =
+                LogPurger::new(&member.lifetime, &member.context, &member.node, &member.usages);
             place.running().run(purger.purge_once());
             let purged = member.node.group(shard).ok()?.status().purged?;
             (purged.index >= EntryIndex(200)).then_some(())

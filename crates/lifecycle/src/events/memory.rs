@@ -26,7 +26,7 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     eventually("a segment to be compressed", || {
         Ok(info(world.site.port(), "aryavarth_compressed_bytes")? != "0")
     })?;
-    if is_cluster { world.site.configure("CONFIG SET raft-log-keep 10000") } else { Ok(()) }
+    if is_cluster { world.site.configure("CONFIG SET raft-log-keep 100000000") } else { Ok(()) }
 }
 
 /// Writes twice the limit, but deletes it as it goes: nothing may be evicted or refused.

@@ -14,7 +14,7 @@ use aryavarth::{
 use super::bookmark::Bookmark;
 use super::{EngineStore, SCANNED_AT_ONCE, Splits};
 use crate::entry_log::ShardId;
-use crate::snapshot::throttle::Throttle;
+use crate::snapshot::throttle::{Throttle, Urgency};
 use crate::split;
 
 /// The keys of other replicas on this node.
@@ -119,6 +119,11 @@ impl EngineStore {
         removed
     }
 
+    /// A replica that installs a snapshot takes no entries until its old keys are removed.
+    fn urgency_of_removal(&self, shard: ShardId) -> Urgency {
+        self.store.existing_replica(shard).map_or(Urgency::Routine, |_| Urgency::Critical)
+    }
+
     fn write_removals(
         &self,
         removed: &WriteBatch,
@@ -173,7 +178,7 @@ impl EngineStore {
             if status == ScanStatus::Complete {
                 return Ok(left.get());
             }
-            throttle.rest();
+            throttle.rest(self.urgency_of_removal(shard));
         }
     }
 
@@ -204,7 +209,7 @@ impl EngineStore {
             if status == ScanStatus::Complete {
                 return Ok(());
             }
-            throttle.rest();
+            throttle.rest(self.urgency_of_removal(shard));
         }
     }
 }

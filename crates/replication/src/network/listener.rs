@@ -116,6 +116,7 @@ impl Listener {
     pub fn answer(&self, request: proto::Request, respond: Respond) {
         let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
+        replica.needed.note_report(request.first_needed);
         // On this thread: a later request must not reach the group before this one.
         let request = match request.encoded_len() {
             ..=DECODED_INLINE => wire::to_request(request),

@@ -18,6 +18,7 @@
 //! | `timing.rs` | heartbeat interval, election timeout, length of the lease |
 //! | `lease.rs` | leader lease: whether a leader may answer a read without asking its followers |
 //! | `status.rs` | who leads; the state of a group and its members |
+//! | `needed.rs` | the first entry that some member may lack |
 //! | `disk_space.rs` | whether a majority has space for more |
 //! | `stepping_down.rs` | a leader with a corrupt log steps down |
 //! | `pledge.rs` | a replica that was removed and added again votes as before |
@@ -31,6 +32,7 @@ pub(crate) mod entry;
 pub(crate) mod group;
 pub(crate) mod lease;
 pub(crate) mod membership;
+pub(crate) mod needed;
 pub(crate) mod pledge;
 pub(crate) mod replica;
 pub(crate) mod state;

@@ -26,6 +26,7 @@ use crate::proto;
 use crate::raft::apply_gate::Gate;
 use crate::raft::entry::{Outgoing, Raft, Request};
 use crate::raft::lease::SharedLease;
+use crate::raft::needed::{self, Needed};
 use crate::raft::pledge;
 use crate::raft::state::{Actions, State};
 use crate::raft::status::Leadership;
@@ -77,6 +78,7 @@ pub(crate) struct Replica {
     /// The promises of earlier replicas on this node.
     pub pledge: Pledge,
     pub transfers: Transfers,
+    pub needed: Needed,
     pub lease: SharedLease,
     pub leadership: watch::Receiver<Leadership>,
     /// Chooses the next leader. `None` in tests of this crate.
@@ -113,6 +115,7 @@ impl Replica {
             cache: EntryCache::new(&context.caches),
             gate: Arc::default(),
             transfers: Transfers::default(),
+            needed: Needed::default(),
             lease,
             leadership: state.watch_leadership(),
             peer_handler: context.peer_handler.clone(),
@@ -194,7 +197,8 @@ impl Replica {
                 replica.note_answer(ticket, answer);
             }
         };
-        link.send(encoded, Box::new(on_answer));
+        let first_needed = needed::report(&self.state().raft);
+        link.send(proto::Request { first_needed, ..encoded }, Box::new(on_answer));
     }
 
     fn note_answer(self: &Arc<Self>, ticket: Ticket, received: Option<proto::Answer>) {

@@ -7,7 +7,7 @@
 //! | `receiver.rs` | the follower answers one round |
 //! | `incoming.rs` | it writes the chunks of all rounds, and installs the snapshot |
 //! | `progress.rs` | the unfinished snapshots of a replica |
-//! | `throttle.rs` | pauses, so that clients keep the CPU and the disk |
+//! | `throttle.rs` | pauses for clients, by the redundancy that is left |
 
 mod incoming;
 pub(crate) mod progress;

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::entry_log::ShardId;
 use crate::network::wire;
 use crate::raft::replica::Replica;
-use crate::snapshot::throttle::Throttle;
+use crate::snapshot::throttle::{Throttle, Urgency};
 
 /// Capacity of the queue.
 const CHUNKS: usize = 4;
@@ -32,7 +32,7 @@ pub(super) enum Read {
 /// Begins to read the records. They include all entries that are applied by now. `split_off` are
 /// the shards that were split off at the snapshot's base. Reading ends when the queue is dropped.
 pub(super) fn start(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     split_off: BTreeSet<ShardId>,
 ) -> Result<mpsc::Receiver<Read>> {
     let (store, shard) = (Arc::clone(&replica.store), replica.shard);
@@ -57,11 +57,16 @@ pub(super) fn start(
         });
         return Ok(queued);
     }
+    // A suspended snapshot belongs to its replica.
+    let replica = Arc::downgrade(replica);
     tokio::task::spawn_blocking(move || {
         let mut throttle = Throttle::begin();
         for read in reads {
+            let Some(urgency) = replica.upgrade().map(|it| Urgency::of_snapshots(&it)) else {
+                break;
+            };
             // Before the queue: time that is spent waiting for the receiver is no work.
-            throttle.rest();
+            throttle.rest(urgency);
             if queue.blocking_send(read).is_err() {
                 break;
             }

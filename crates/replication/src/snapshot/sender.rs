@@ -64,7 +64,7 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
 }
 
 async fn send(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     mut peer: Arc<Peer>,
     ticket: Ticket,
     outgoing: &mut Option<Outgoing>,
@@ -130,7 +130,7 @@ pub(super) struct Outgoing {
 
 impl Outgoing {
     /// Begins a snapshot of the applied state.
-    async fn begin(replica: &Replica) -> aryavarth::Result<Outgoing> {
+    async fn begin(replica: &Arc<Replica>) -> aryavarth::Result<Outgoing> {
         let shard = replica.shard;
         let _unchanged = replica.gate.records().await;
         let state = replica.log.state();
@@ -227,6 +227,8 @@ impl Outgoing {
         parts: &mpsc::Sender<proto::SnapshotPart>,
     ) -> Result<(), Status> {
         let (mut place, mut offset, mut sent) = (0, self.position.offset as usize, 0);
+        let kept = self.unconfirmed.front().map_or(0, Bytes::len);
+        assert!(offset <= kept, "a chunk is kept until the follower has confirmed all of it");
         while sent < self.round_bytes {
             let Some(chunk) = self.unconfirmed.get(place) else {
                 let Some(reader) = &mut self.reader else { break };

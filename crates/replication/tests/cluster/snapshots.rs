@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::simulation::{Kind, Pace};
-use aryavarth_replication::{Basis, EntryIndex, NodeId};
+use aryavarth_replication::{Basis, EntryIndex, NodeId, Urgency};
 
 use crate::harness::{Cluster, PACE, Process, batch, eventually, wait_caught_up};
 
@@ -194,4 +194,33 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     });
     grown.await.unwrap();
     assert_eq!(cluster.agree().await[&b"k"[..]], b"<49>");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_become_more_urgent_with_each_missing_voter() {
+    let mut cluster = Cluster::start(5).await;
+    for urgency in [Urgency::Routine, Urgency::Degraded, Urgency::Critical] {
+        cluster.put("key", "2").await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let leader = cluster.leader().await;
+        let group = cluster.processes[leader].group();
+        assert_eq!(cluster.processes[leader].run(async move { group.urgency() }).await, urgency);
+        cluster.kill((leader + 1) % cluster.processes.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_members_know_what_an_absent_one_needs() {
+    let mut cluster = Cluster::start(3).await;
+    let needed_after_a_write = async |cluster: &Cluster| {
+        cluster.put("key", "1").await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.processes.iter().map(|it| it.group().first_needed().0).collect::<Vec<_>>()
+    };
+    let first = needed_after_a_write(&cluster).await[0];
+    let leader = cluster.leader().await;
+    cluster.kill((leader + 1) % 3);
+    assert_eq!(needed_after_a_write(&cluster).await, [first; 2]);
+    purge_all(&cluster.processes[cluster.leader().await]).await;
+    assert_eq!(needed_after_a_write(&cluster).await, [first + 2; 2], "it needs a snapshot");
 }

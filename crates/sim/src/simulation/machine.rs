@@ -150,7 +150,7 @@ impl Settings {
     /// No background work.
     pub fn quiet() -> Settings {
         Settings {
-            log_keep: 10_000,
+            log_keep: Config::default().raft_log_keep,
             scrub_period: 0,
             replicated: Switch::No,
             routing: Routing::Redirect,

@@ -50,6 +50,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod catching_up;
 mod lasting_faults;
 mod node_logs;
 mod recovery;

@@ -48,12 +48,6 @@ impl CpuThrottle {
         let times = MIN_PAUSE_FACTOR + (MAX_PAUSE_FACTOR - MIN_PAUSE_FACTOR) * waited;
         self.worked_since.elapsed().mul_f64(times).min(MAX_PAUSE)
     }
-
-    /// Sleeps after a piece of work and starts the next one. Blocks the thread.
-    pub fn pause(&mut self) {
-        std::thread::sleep(self.delay());
-        *self = CpuThrottle::start();
-    }
 }
 
 impl Schedule {

@@ -31,6 +31,7 @@ use crate::raft::stepping_down::step_down_while_blocked;
 use crate::raft::writer::Writer;
 use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
+use crate::snapshot::throttle::Urgency;
 
 pub use self::proposals::{Basis, Chain};
 pub use self::reads::ReadPolicy;
@@ -184,6 +185,16 @@ impl Group {
     /// until the following entries are applied.
     pub fn snapshots(&self) -> Option<u64> {
         self.0.gate.snapshots().filter(|_| !self.0.gate.is_sealed())
+    }
+
+    /// The first entry that some member may lack, and could get from a log.
+    pub fn first_needed(&self) -> EntryIndex {
+        self.0.needed.first(&self.0.state().raft)
+    }
+
+    /// On the leader: how urgent a snapshot is now.
+    pub fn urgency(&self) -> Urgency {
+        Urgency::of_snapshots(&self.0)
     }
 
     /// Purges the applied entries up to `up_to` from the log of this node. Followers that need one

@@ -1,0 +1,121 @@
+//! How long a node keeps the entries that another member has missed: while they are cheaper than a
+//! snapshot, and the node can afford them.
+//!
+//! | limit | protects |
+//! |---|---|
+//! | they are smaller than a snapshot of their shard | the network |
+//! | the node's log after them is smaller than snapshots of all its shards | the disk, and the time of a start |
+//! | the disk has ample space | writes |
+//! | the places of all entries fit a part of the memory budget | the caches |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth::{Fullness, KvStore, Stats};
+use aryavarth_replication::EntryIndex;
+use aryavarth_topology::ShardId;
+
+/// So many bytes of a node's log are cheap, however small its data is.
+pub(super) const CHEAP_FOR_NODE: u64 = 64 << 20;
+/// The same for the entries of one shard.
+const CHEAP_FOR_SHARD: u64 = 4 << 20;
+/// The assumed ratio of compression. Snapshots and entries are written without it.
+const COMPRESSION: u64 = 3;
+/// The places of entries may take 1/n of the memory budget, within these limits.
+const MEMORY_PART: u64 = 4;
+const LEAST_MEMORY: u64 = 16 << 20;
+const MOST_MEMORY: u64 = 1 << 30;
+
+/// What a node can afford at one moment.
+pub(super) struct Allowance {
+    fullness: Fullness,
+    /// For each shard, the last entry that is too far from the end of the node's log.
+    too_old: BTreeMap<ShardId, EntryIndex>,
+    /// The shards whose entries take too much memory.
+    too_many: BTreeSet<ShardId>,
+    mean_snapshot: u64,
+}
+
+/// The entries of a shard that some member may lack.
+pub(super) struct Missed {
+    pub shard: ShardId,
+    pub first: EntryIndex,
+    pub bytes: u64,
+    /// The size of the shard at its last sample. Only its leader knows it.
+    pub shard_bytes: Option<u64>,
+}
+
+impl Allowance {
+    pub fn of(store: &KvStore, stats: &Stats) -> Allowance {
+        let (snapshots, memory) = (snapshot_bytes(stats), store.memory_of_entries());
+        // The meta group has hardly any data.
+        let shards = memory.len().saturating_sub(1).max(1) as u64;
+        Allowance {
+            fullness: store.fullness(),
+            too_old: store.entries_behind(snapshots.max(CHEAP_FOR_NODE)),
+            too_many: over_budget(&memory, stats.memory_budget),
+            mean_snapshot: snapshots / shards,
+        }
+    }
+
+    /// The first of these entries to keep, if any.
+    pub fn first_kept(&self, missed: &Missed) -> Option<EntryIndex> {
+        // The shard may have grown since its sample.
+        let snapshot = missed.shard_bytes.map(|it| it.max(self.mean_snapshot).max(CHEAP_FOR_SHARD));
+        let is_affordable = self.fullness == Fullness::Ample
+            && !self.too_many.contains(&missed.shard)
+            && snapshot.is_none_or(|snapshot| missed.bytes <= snapshot);
+        let oldest = self.too_old.get(&missed.shard).map_or(EntryIndex(0), |last| last.next());
+        is_affordable.then_some(missed.first.max(oldest))
+    }
+}
+
+/// The approximate size of snapshots of all shards here.
+fn snapshot_bytes(stats: &Stats) -> u64 {
+    stats.live_bytes + stats.compressed_bytes.min(stats.live_bytes) * (COMPRESSION - 1)
+}
+
+/// The shards with more than an equal share, if all together have too much.
+fn over_budget(memory: &BTreeMap<ShardId, u64>, budget: u64) -> BTreeSet<ShardId> {
+    let allowed = (budget / MEMORY_PART).clamp(LEAST_MEMORY, MOST_MEMORY);
+    let is_exceeded = memory.values().sum::<u64>() > allowed;
+    let large = memory.iter().filter(|(_, it)| is_exceeded && **it > allowed / memory.len() as u64);
+    large.map(|(shard, _)| *shard).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARD: ShardId = ShardId(1);
+    const MB: u64 = 1 << 20;
+
+    fn ample() -> Allowance {
+        let (too_old, too_many) = Default::default();
+        Allowance { fullness: Fullness::Ample, too_old, too_many, mean_snapshot: 10 * MB }
+    }
+
+    fn first_kept(allowance: &Allowance, bytes: u64, shard_bytes: u64) -> Option<u64> {
+        let (first, shard_bytes) = (EntryIndex(7), Some(shard_bytes));
+        allowance.first_kept(&Missed { shard: SHARD, first, bytes, shard_bytes }).map(|it| it.0)
+    }
+
+    #[test]
+    fn entries_are_kept_while_a_snapshot_is_larger() {
+        assert_eq!(first_kept(&ample(), 90 * MB, 100 * MB), Some(7));
+        assert_eq!(first_kept(&ample(), 110 * MB, 100 * MB), None);
+        assert_eq!(first_kept(&ample(), 9 * MB, 0), Some(7), "the sample is outdated");
+    }
+
+    #[test]
+    fn the_disk_and_the_memory_limit_them() {
+        let kept = |allowance| first_kept(&allowance, MB, 100 * MB);
+        assert_eq!(kept(Allowance { fullness: Fullness::Nearly, ..ample() }), None);
+        assert_eq!(
+            kept(Allowance { too_old: [(SHARD, EntryIndex(20))].into(), ..ample() }),
+            Some(21)
+        );
+        let memory = [(SHARD, 30 * MB), (ShardId(2), MB)].into();
+        let within = |budget| kept(Allowance { too_many: over_budget(&memory, budget), ..ample() });
+        assert_eq!([100 * MB, 200 * MB].map(within), [None, Some(7)]);
+    }
+}

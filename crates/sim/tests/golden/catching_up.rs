@@ -1,0 +1,89 @@
+//! A follower that was away gets what it has missed, unless a snapshot is smaller.
+
+use std::time::Duration;
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_replication::{Group, ShardId};
+use aryavarth_settings::Routing;
+use aryavarth_sim::simulation::{LinkFault, MachineId, Plan, ScriptedCluster};
+use aryavarth_testkit::request;
+use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
+
+const MACHINES: [MachineId; 3] = [MachineId(1), MachineId(2), MachineId(3)];
+const ABSENT: MachineId = MachineId(3);
+/// Long enough for an election and two purges.
+const A_WHILE: Duration = Duration::from_secs(10);
+/// The entries that a log keeps if no member lacks any, and those that are not worth a purge.
+const TAIL: u64 = 1_064;
+
+struct Scene(ScriptedCluster);
+
+impl Scene {
+    /// One of three nodes misses so many writes.
+    fn after_missing(writes: u64, value_bytes: usize) -> Scene {
+        let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
+        let plan = Plan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
+        let mut cluster = ScriptedCluster::new(plan);
+        MACHINES.into_iter().for_each(|machine| cluster.start(machine).unwrap());
+        cluster.wait(A_WHILE);
+        cluster.crash(ABSENT, CrashPlan::LoseUnsynced);
+        cluster.wait(A_WHILE);
+        let connection = cluster.connect(MACHINES[0]).unwrap();
+        for number in 0..writes {
+            let value = vec![number as u8; value_bytes];
+            connection.send(&request(&[b"SET".to_vec(), b"key".to_vec(), value]));
+            assert_eq!(cluster.receive(&connection).unwrap(), b"+OK\r\n");
+        }
+        cluster.wait(A_WHILE);
+        Scene(cluster)
+    }
+
+    fn look<T>(&self, machine: MachineId, look: impl FnOnce(&Group) -> T) -> T {
+        self.0.inspect(machine, |server| look(&server.group(ShardId(1)).unwrap())).unwrap()
+    }
+
+    /// Starts the absent node, and returns how many snapshots it has needed.
+    fn snapshots_to_catch_up(&mut self) -> Option<u64> {
+        let missed = self.look(MACHINES[0], Group::applied);
+        self.0.start(ABSENT).unwrap();
+        self.0.wait(2 * A_WHILE);
+        assert!(self.look(ABSENT, Group::applied) >= missed);
+        for machine in MACHINES {
+            assert!(self.look(machine, Group::status).held() <= TAIL, "{machine} keeps its log");
+        }
+        self.look(ABSENT, Group::snapshots)
+    }
+}
+
+fn only_missed_entries_are_sent(writes: u64) {
+    let mut scene = Scene::after_missing(writes, 1);
+    for machine in [MACHINES[0], MACHINES[1]] {
+        scene.0.crash(machine, CrashPlan::LoseUnsynced);
+        scene.0.wait(A_WHILE);
+        scene.0.start(machine).unwrap();
+        scene.0.wait(A_WHILE);
+        assert!(scene.look(machine, Group::status).held() >= writes, "{machine} could not lead");
+    }
+    scene.0.set_faults(MACHINES.map(|from| ((from, ABSENT), LinkFault::Narrow(200_000))).into());
+    assert_eq!(scene.snapshots_to_catch_up(), Some(0));
+}
+
+#[test]
+fn missed_entries_outlast_restarts_of_the_other_nodes() {
+    only_missed_entries_are_sent(1_200);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn many_tiny_writes_need_no_snapshot() {
+    only_missed_entries_are_sent(12_000);
+}
+
+#[test]
+fn a_snapshot_is_sent_if_it_is_smaller_than_the_missed_entries() {
+    let mut scene = Scene::after_missing(200, 24_000);
+    for machine in [MACHINES[0], MACHINES[1]] {
+        assert!(scene.look(machine, Group::status).held() < 200, "{machine} keeps its log");
+    }
+    assert_eq!(scene.snapshots_to_catch_up(), Some(1));
+}
