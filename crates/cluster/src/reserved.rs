@@ -77,7 +77,8 @@ pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
 /// # Errors
 /// If the store cannot be read.
 pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
-    let Some(known) = store.keyspaces().into_iter().find(|it| it.name == CHANGES.name) else {
+    let Some(known) = store.estimated_keyspaces().into_iter().find(|it| it.name == CHANGES.name)
+    else {
         return Ok(false);
     };
     store.keyspace(CHANGES.name, known.kind)?.contains(changes_head(shard))

@@ -239,7 +239,7 @@ impl TimeMarks {
             ahead_seconds = (mark.0 - now.0) / 1000,
             "a node with a wrong clock led this shard: removing keys that it showed as expired"
         );
-        for KeyspaceInfo { name, kind, .. } in self.store.keyspaces() {
+        for KeyspaceInfo { name, kind, .. } in self.store.estimated_keyspaces() {
             let keyspace = self.store.keyspace(&name, kind)?;
             let mut position = Some(ScanPosition::START);
             while let Some(from) = position {

@@ -196,7 +196,7 @@ impl HeartbeatSender {
         let is_here = |key: &[u8]| store.contains(key).unwrap_or(true);
         let own = self.member.node.groups().into_iter().flat_map(|group| keys_of(group.shard()));
         let own = own.filter(|key| is_here(key)).count() + usize::from(is_here(TOPOLOGY));
-        let keyspaces = store.keyspaces().into_iter();
+        let keyspaces = store.estimated_keyspaces().into_iter();
         let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
         let keyspaces = keyspaces.filter(|it| Database::staged_with_name(&it.name).is_none());
         let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();

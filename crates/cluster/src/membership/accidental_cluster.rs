@@ -97,7 +97,7 @@ impl AccidentalClusterDetector {
 
     fn has_keys_of_clients(&self) -> bool {
         // The first keyspace is the default one, which has the reserved keys.
-        let others = self.context.store.keyspaces().into_iter().skip(1);
+        let others = self.context.store.estimated_keyspaces().into_iter().skip(1);
         let mut has = others.map(|keyspace| keyspace.len).sum::<u64>() > 0;
         let show = |entry: EntryRef<'_>| has |= !reserved::is_reserved(entry.key);
         // More keys than are reserved.

@@ -44,7 +44,7 @@ impl Sizes {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Sizes> {
         let mut estimates = vec![Estimate::default(); usize::from(map.most().get()) + 1];
-        let mut keyspaces = store.keyspaces();
+        let mut keyspaces = store.estimated_keyspaces();
         keyspaces.retain(|it| it.len > 0 && it.name != CHANGES.name);
         let records: u64 = keyspaces.iter().map(|it| it.len).sum();
         let wanted = (RECORDS_PER_SHARD * held.len() as u64).clamp(FEWEST_RECORDS, MOST_RECORDS);

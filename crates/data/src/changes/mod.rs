@@ -93,7 +93,7 @@ impl ChangeStream {
 
     /// Whether a server has recorded changes in this store.
     pub fn exists_in(store: &KvStore) -> bool {
-        let is_named = store.keyspaces().iter().any(|it| it.name == CHANGES.name);
+        let is_named = store.estimated_keyspaces().iter().any(|it| it.name == CHANGES.name);
         let open = || store.keyspace(CHANGES.name, Keyspace::ordered());
         is_named && open().is_ok_and(|keyspace| keyspace.number() == CHANGES.number)
     }

@@ -13,6 +13,7 @@
 //! | reads and writes of a key; scans; iteration | search them too |
 //! | counts; iteration of a snapshot; clearing during a snapshot | verify all first, while no more are displaced |
 //! | compaction | verifies those of its segment first, while no more of it are displaced |
+//! | scrubs and scans of shards | verify those of a segment in which they find corruption |
 //! | checkpoints | contain them |
 //! | removal of expired keys; eviction; random keys | find them once they are restored |
 //!
@@ -136,6 +137,11 @@ pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<
     verify(segments, [keyspace].into_iter(), None)
 }
 
+/// As [`verify_all`], for one segment.
+pub fn verify_segment(segments: &Segments, keyspaces: &Keyspaces, segment: &Segment) -> Result<()> {
+    verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), Some(segment.slot))
+}
+
 /// Verifies the entries of a keyspace, so that its index has all keys until the result is dropped.
 /// Unreadable records count as stale meanwhile.
 pub fn complete<'k>(segments: &Segments, keyspace: &'k KeyspaceState) -> Option<Pause<'k>> {
@@ -170,7 +176,7 @@ impl<'a> Rewriting<'a> {
         assert!(!segment.is_being_rewritten(), "a segment has one rewrite at a time");
         segment.set_being_rewritten(true);
         let rewriting = Rewriting(segment);
-        verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), Some(segment.slot))?;
+        verify_segment(segments, keyspaces, segment)?;
         Ok(rewriting)
     }
 }

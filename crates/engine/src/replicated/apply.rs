@@ -6,7 +6,7 @@
 //!
 //! For keys that are not in the CPU cache, each effect waits for memory three times. Gathered
 //! effects wait in parallel. All lookups are done before the index changes, so it gets either all
-//! effects of an entry or none.
+//! effects of an entry or none. A set [skips](crate::keyspaces::blind) an old record that is not in memory.
 //!
 //! Lock order: the appender, then the tables.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::codec::{Carries, EntryHeader};
-use super::tables::Place;
+use super::tables::{Place, Replicas};
 use super::{LockedLogs, ReplicatedLog, each_effect};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
@@ -25,6 +25,7 @@ use crate::log::commit::Change;
 use crate::log::misses::Misses;
 use crate::ordered::{PREFETCHED, Way};
 use crate::reclaim::{Guard, pin};
+use crate::record::Kind;
 use crate::store::contents::Contents;
 use crate::store::previous;
 
@@ -47,13 +48,18 @@ impl Gathered {
     }
 
     /// Applies all effects, or none after an error.
-    fn apply(mut self, contents: &Contents, guard: &Guard) -> Result<()> {
+    fn apply(mut self, contents: &Contents, replicas: &Replicas, guard: &Guard) -> Result<()> {
         let (mut wanted, mut found) = (Vec::new(), Vec::new());
         for changes in self.changes.chunks_mut(PREFETCHED) {
             wanted.clear();
-            for (key, change) in &*changes {
+            for (key, change) in &mut *changes {
                 let keyspace = contents.keyspace(change.keyspace, guard)?;
-                wanted.push((keyspace, change.hash, &self.keys[key.clone()]));
+                let key = (keyspace, change.hash, &self.keys[key.clone()]);
+                change.is_blind = change.kind == Kind::Set
+                    && previous::is_skipped(contents, replicas, guard, key);
+                if !change.is_blind {
+                    wanted.push(key);
+                }
             }
             if contents.segments.memory.is_exceeded() {
                 // The disk gets all requests at once.
@@ -62,7 +68,8 @@ impl Gathered {
             }
             contents.prefetch(wanted.iter().copied(), guard);
             previous::find_together(contents, guard, &wanted, &mut found)?;
-            for ((_, change), previous) in changes.iter_mut().zip(found.drain(..)) {
+            let looked_up = changes.iter_mut().filter(|(_, change)| !change.is_blind);
+            for ((_, change), previous) in looked_up.zip(found.drain(..)) {
                 (change.old, change.way) = (previous.record, previous.way);
             }
         }
@@ -160,7 +167,7 @@ impl ReplicatedLog {
             gathered.push(record.key, change);
             Ok(())
         });
-        shown.and_then(|()| gathered.apply(&core.contents, &guard))?;
+        shown.and_then(|()| gathered.apply(&core.contents, &core.replicas, &guard))?;
         Ok(config)
     }
 }

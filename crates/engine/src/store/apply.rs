@@ -222,8 +222,10 @@ impl Contents {
         }
         if change.is_blind
             && !self.metering.is_on()
-            && let Some((_, old)) =
+            && let Some((segment, old)) =
                 blind::displaceable(&self.segments, keyspace, (change.hash, key), guard)
+            // After a restart, the index may have records of entries that are applied again.
+            && old.offset() < segment.applied()
         {
             return Ok(Replaced::Unread(old));
         }

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::keyspaces::{KeyspaceState, Keyspaces};
+use crate::keyspaces::{KeyspaceState, Keyspaces, blind};
 use crate::log::misses::{Misses, Need, Waiting};
 use crate::log::segment::{Found, MappedRecords};
 use crate::log::{Appender, Segment, Segments, read_ahead};
@@ -296,6 +296,8 @@ impl Contents {
         segment: &Segment,
         part: Range<u64>,
     ) -> impl Iterator<Item = u64> {
+        // A displaced record with a corrupt value is usually stale. One with a corrupt key stays live.
+        let _ = blind::verify_segment(&self.segments, &self.keyspaces, segment);
         let slot = segment.slot;
         let places = self.all_locations().filter(move |place| place.slot() == slot);
         places.map(|place| place.offset()).filter(move |offset| part.contains(offset))

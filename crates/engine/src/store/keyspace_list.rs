@@ -92,12 +92,22 @@ impl KvStore {
 
     /// All keyspaces, in the order of their numbers.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
+        self.list_keyspaces(|keyspace| blind::len(&self.contents().segments, keyspace))
+    }
+
+    /// As [`keyspaces`](KvStore::keyspaces), but never waits for the device. Rarely a number of keys is
+    /// a little too low.
+    #[cfg(feature = "server")]
+    pub fn estimated_keyspaces(&self) -> Vec<KeyspaceInfo> {
+        self.list_keyspaces(|keyspace| keyspace.index.len())
+    }
+
+    fn list_keyspaces(&self, count: impl Fn(&KeyspaceState) -> u64) -> Vec<KeyspaceInfo> {
         let core = self.core();
         let all = core.contents.keyspaces.all().into_iter();
         let info = |keyspace: Arc<KeyspaceState>| {
             let name = core.contents.segments.keyspaces(|catalog| catalog.name(keyspace.number))?;
-            let len = blind::len(&core.contents.segments, &keyspace);
-            Some(KeyspaceInfo { name, kind: keyspace.kind, len })
+            Some(KeyspaceInfo { name, kind: keyspace.kind, len: count(&keyspace) })
         };
         all.filter_map(info).collect()
     }

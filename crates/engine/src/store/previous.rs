@@ -7,6 +7,8 @@
 //! In an ordered keyspace, each step waits for memory. All keys take a step together, so they wait
 //! at the same time.
 
+use std::sync::atomic::Ordering;
+
 use crate::error::Result;
 use crate::ids::Location;
 use crate::index::KeyHash;
@@ -51,8 +53,21 @@ pub fn displaceable<'g>(
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)
         && !contents.metering.is_on()
-        && !replicas.in_use();
+        // The check of an entry must find the corruption on which applying it could fail.
+        && !(replicas.in_use() && contents.hides_keys.load(Ordering::Acquire));
     is_allowed.then(|| blind::displaceable(segments, keyspace, (hash, key), guard))?
+}
+
+/// Whether a set of a key should skip its old record, because that is not in memory.
+#[inline]
+pub fn is_skipped(
+    contents: &Contents,
+    replicas: &Replicas,
+    guard: &Guard,
+    key: Wanted<'_>,
+) -> bool {
+    displaceable(contents, replicas, guard, key)
+        .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
 }
 
 /// Finds the record of one key.

@@ -270,8 +270,7 @@ impl BatchWriter {
         let keyspace_of = |operation: &Operation<'_>| contents.keyspace(operation.keyspace, guard);
         let is_blind = |operation: &Operation<'_>, wanted: Wanted<'_>| {
             matches!(operation.effect, Effect::Set { .. })
-                && previous::displaceable(contents, &self.replicas, guard, wanted)
-                    .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
+                && previous::is_skipped(contents, &self.replicas, guard, wanted)
         };
         if let [operation] = operations {
             let wanted = (keyspace_of(operation)?, contents.hash(operation.key), operation.key);

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use super::*;
 use crate::disk::sim::{CrashPlan, SimDisk};
-use crate::ids::{Sequence, ShardId};
+use crate::ids::{EntryId, Sequence, ShardId};
 use crate::index::HashSeed;
 use crate::options::{Durability, Options};
+use crate::replicated::{NewEntry, Payload};
 use crate::store::contents::Contents;
 use crate::store::meter::{Meter, Weighed, Weight};
 use crate::{KeyspaceNumber, KvStore, ScanPosition, ScanStatus, ValueTag, WriteBatch};
@@ -266,12 +267,10 @@ fn nothing_is_displaced_while_others_need_all_entries() {
 }
 
 #[test]
-fn nothing_is_displaced_without_need_or_with_replicated_logs() {
+fn nothing_is_displaced_without_need() {
     let [a, b, _] = twins();
-    let obstacles: [&dyn Fn(&KvStore); 3] =
-        [&|store| store.set_memory_budget(1 << 30), &|store| _ = store.get(&a), &|store| {
-            store.create_replica(ShardId(1)).unwrap();
-        }];
+    let obstacles: [&dyn Fn(&KvStore); 2] =
+        [&|store| store.set_memory_budget(1 << 30), &|store| _ = store.get(&a)];
     for obstacle in obstacles {
         let (_disk, store) = with_cold(&a);
         obstacle(&store);
@@ -292,4 +291,34 @@ fn the_memory_of_displaced_entries_is_limited() {
     let Contents { segments, keyspaces, .. } = store.contents();
     verify_if_due(segments, keyspaces);
     assert!(keyspaces.backlog.is_empty());
+}
+
+#[test]
+fn an_entry_is_applied_without_reading_the_old_record() {
+    let [a, b, _] = twins();
+    for (writer, expected) in [(&a, "new"), (&b, "new old")] {
+        let (disk, store) = with_cold(&a);
+        let (log, id) = (store.create_replica(ShardId(1)).unwrap(), EntryId::new(1, 0));
+        let mut batch = WriteBatch::new();
+        batch.set(writer, "new");
+        log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
+        assert!(!store.reader().set_needs_disk(writer.as_bytes()));
+        log.apply(id.index).unwrap();
+        assert_eq!((store.estimated_keyspaces()[0].len, displaced(&store)), (1, 1));
+        store.checkpoint().unwrap();
+        assert_eq!(values(store.iter()), expected);
+        assert_eq!(values(after_kill(&disk).iter()), expected);
+    }
+}
+
+#[test]
+fn a_corrupt_value_that_a_set_has_skipped_hides_no_key() {
+    let [a, ..] = twins();
+    let (disk, store) = with_displaced(&a, &a);
+    let path = store.contents().segments.all()[0].path.clone();
+    let place = disk.contents(&path).windows(3).position(|bytes| bytes == b"old").unwrap();
+    disk.flip_bit(&path, place as u64, 0);
+    let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+    store.scrub(&mut scrub, 1 << 20, |place| found.push(place.content)).unwrap();
+    assert_eq!(found, [crate::CorruptContent::Unused]);
 }

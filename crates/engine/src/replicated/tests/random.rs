@@ -21,8 +21,8 @@ use crate::compaction::tests::copy_one;
 use crate::disk::Disk;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::{
-    EntryId, EntryIndex, KvStore, NewEntry, Payload, ResetWrites, ShardId, Term, UnixMillis,
-    WriteBatch,
+    Durability, EntryId, EntryIndex, KvStore, NewEntry, Options, Payload, ResetWrites, ShardId,
+    Term, UnixMillis, WriteBatch,
 };
 
 const SHARDS: Range<u16> = 0..3;
@@ -156,7 +156,14 @@ impl Log {
     }
 }
 
+/// Opens a store in which keys collide and sets skip old records.
+fn open_cold(disk: &SimDisk) -> KvStore {
+    let options = Options::tiny().memory_budget(0).durability(Durability::Os).colliding_hashes();
+    KvStore::open_with("/store", options.disk(std::sync::Arc::new(disk.clone()))).unwrap()
+}
+
 struct World {
+    open: fn(&SimDisk) -> KvStore,
     disk: SimDisk,
     /// Never closed: one that has panicked cannot be, and a kill is what is tried here.
     store: ManuallyDrop<KvStore>,
@@ -171,11 +178,20 @@ struct World {
 }
 
 impl World {
-    fn new() -> World {
+    fn new(open: fn(&SimDisk) -> KvStore) -> World {
         let disk = SimDisk::with_seed(3);
         let (store, now) = (ManuallyDrop::new(open(&disk)), disk.wall_clock().0);
         let logs = SHARDS.map(|shard| (shard, Log::default())).collect();
-        World { disk, store, logs, behind: BTreeSet::new(), unlogged: Values::new(), now, count: 1 }
+        World {
+            open,
+            disk,
+            store,
+            logs,
+            behind: BTreeSet::new(),
+            unlogged: Values::new(),
+            now,
+            count: 1,
+        }
     }
 
     fn change(&mut self, owner: &str, effects: &Effects) -> Change {
@@ -331,7 +347,8 @@ impl World {
 
     fn reopen(&mut self, plan: CrashPlan, behind: &BTreeSet<u16>) {
         self.disk = self.disk.crashed_image(plan);
-        self.store = ManuallyDrop::new(open(&self.disk));
+        self.store = ManuallyDrop::new((self.open)(&self.disk));
+        self.disk.evict_pages();
         self.behind.clone_from(behind);
         for (shard, log) in &self.logs {
             let replicated = self.store.create_replica(ShardId(*shard)).unwrap();
@@ -366,10 +383,12 @@ impl World {
 }
 
 fn run(steps: &[Step]) {
-    let mut world = World::new();
-    for step in steps {
-        world.take(step);
-        world.check();
+    for mut world in [World::new(open), World::new(open_cold)] {
+        for step in steps {
+            world.disk.evict_pages();
+            world.take(step);
+            world.check();
+        }
     }
 }
 
@@ -429,7 +448,7 @@ fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
 fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
     let entry = |effect| [Step::Append(0, vec![(0, effect)]), Step::Apply(0, 0)];
     let set = |length| Effect::Set { length, lives: None };
-    let mut world = World::new();
+    let mut world = World::new(open);
     for effect in
         [set(600), Effect::Again { lives: Some(400) }, Effect::Again { lives: None }, set(10)]
     {
