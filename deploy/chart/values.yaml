@@ -148,7 +148,8 @@ readinessProbe: {enabled: true, periodSeconds: 2, timeoutSeconds: 5, failureThre
 minReadySeconds: 5
 # How long a node still serves after Kubernetes has begun to remove it from the services.
 shutdownDelaySeconds: 5
-terminationGracePeriodSeconds: 120
+# A node waits up to 300 seconds for other nodes to catch up.
+terminationGracePeriodSeconds: 420
 
 # Not for a standalone server: its budget would block each drain of a machine, or protect nothing.
 pdb:

@@ -52,6 +52,22 @@ tests:
             exp_annotations:
               summary: "a is not ready"
               description: "It is starting, catching up, or lacks a leader. Its /readyz has the reason."
+  - name: AtRisk
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_ok{job="aryavarth",instance="a"}'
+        values: '1x9 0x60'
+      - series: 'aryavarth_cluster_ok{job="aryavarth-other",instance="b"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthAtRisk, eval_time: 14m}
+      - alertname: AryavarthAtRisk
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", severity: "warning"}
+            exp_annotations:
+              summary: "The failure of one node may stop the writes of aryavarth"
+              description: "Stop no node. `aryavarth cluster status` has the reasons, and what to do."
   - name: ReplicaStopped
     interval: 1m
     input_series:

@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready"
           description: "It is starting, catching up, or lacks a leader. Its /readyz has the reason."
+      - alert: AryavarthAtRisk
+        expr: min by (job) (aryavarth_cluster_ok) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The failure of one node may stop the writes of {{ $labels.job }}"
+          description: "Stop no node. `aryavarth cluster status` has the reasons, and what to do."
       - alert: AryavarthReplicaStopped
         expr: aryavarth_cluster_stopped > 0
         for: 1m

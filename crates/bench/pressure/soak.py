@@ -230,12 +230,39 @@ def endurance(run):
     run.load(follower, "get-all", extra=["-f"])
 
 
+def slow_disks(run):
+    """Overwrites with few reads a second, on a single server and on a replicated one; then a failover."""
+
+    def overwrite(node, servers):
+        run.load(node, "fill-strings")
+        for server in servers:
+            server.limit_reads(run.options.iops)
+        run.load(node, "set-uniform", run.options.seconds)
+
+    with Container(run.scratch / "single", run.options.limit) as single:
+        run.note("single server")
+        run.spawn(single)
+        single.await_data()
+        overwrite(single, [single])
+        run.stop(single, signal.SIGKILL)
+    run.note("replicated server")
+    found_replicated_server(run)
+    leader = leader_of(run)
+    overwrite(leader, run.nodes)
+    is_ok = run.command_line(leader, "cluster", "status").wait() == 0
+    run.stop(leader, signal.SIGKILL)
+    killed = time.monotonic()
+    wait_for("a write", lambda: leader_of(run).ask("SET probe 1") == "OK", timeout=300)
+    run.note("failover", f"{time.monotonic() - killed:.1f} s; the status was {'ok' if is_ok else 'not ok'}")
+
+
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
     scenarios = parser.add_subparsers(required=True)
     for name, scenario, nodes, keys, value_bytes, limit, seconds, of_what in [
         ("keys", many_keys, 1, 100_000_000, 32, 2048, 30, "each load after the fill"),
         ("endurance", endurance, 3, 3_000_000, 0, 256, 3600, "the mixed load"),
+        ("slow-disks", slow_disks, 3, 800_000, 0, 128, 20, "the overwrites"),
     ]:
         own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
         own.set_defaults(scenario=scenario, nodes=nodes)
@@ -250,6 +277,8 @@ def parse_options():
         add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
         add("--dir", help="where the data goes, instead of the temporary directory")
         add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
+        if scenario is slow_disks:
+            add("--iops", type=int, default=500, help="reads a second of each server")
         if scenario is many_keys:
             add("--read-all", action="store_true", help="reads each key in the end, besides counting them")
     return parser.parse_args()

@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use aryavarth_replication::{Group, Role, Timing};
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{NodeId, Reachability, ShardId};
 
-use crate::heartbeat::relay;
+use crate::heartbeat::{FAILURE_TIMEOUT, relay};
 use crate::{ClusterNode, Later, LocalShards, Member, Views};
 
 /// The server's handle to its node.
@@ -72,6 +72,30 @@ impl Clustered {
             leader.is_some_and(|leader| relay::misses(&member.known(), leader, member.id()))
         };
         stays && (group.misses_leader() || self.member().is_some_and(is_missed))
+    }
+
+    /// Whether the status has this node as behind, and another one as fit for clients.
+    pub fn is_behind_others(&self) -> bool {
+        let Some(member) = self.member() else { return false };
+        let view = self.views.newest();
+        let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
+        let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
+        // Right after a start the node checks its replicas itself, and the status may be older.
+        member.knowledge.since.elapsed() > self.timing.of(FAILURE_TIMEOUT)
+            && is_behind(member.id())
+            && reachable.any(|(node, _)| !is_behind(*node))
+    }
+
+    /// Calls `stop` once the other nodes [can do without](Member::await_other_copies) this one. Later
+    /// calls have no effect.
+    pub fn stop_when_safe(&self, stop: impl FnOnce() + Send + 'static) {
+        let Some(member) = self.member().cloned() else { return stop() };
+        if member.lifetime.request_stop() {
+            crate::tasks::begin(&self.runtime, async move {
+                member.await_other_copies().await;
+                stop();
+            });
+        }
     }
 
     pub fn standings(&self) -> Standings {

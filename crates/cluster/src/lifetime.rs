@@ -9,11 +9,18 @@ use tokio::sync::watch;
 pub(crate) struct Lifetime {
     /// Becomes true when the node stops.
     pub stopping: watch::Sender<bool>,
+    /// Whether an operator has asked for a stop.
+    stop_requested: AtomicBool,
     /// Whether this node has announced that it is about to stop.
     leaving: AtomicBool,
 }
 
 impl Lifetime {
+    /// Returns false if a stop was requested before.
+    pub(crate) fn request_stop(&self) -> bool {
+        !self.stop_requested.swap(true, Ordering::AcqRel)
+    }
+
     pub(crate) fn begin_leaving(&self) {
         self.leaving.store(true, Ordering::Release);
     }

@@ -236,6 +236,17 @@ impl Data {
         outcomes.failure(batch.number).map_or(Ok(()), Err)
     }
 
+    /// As [`await_commit`](Data::await_commit), for one of many batches: also waits for backpressure.
+    ///
+    /// # Errors
+    /// Why the batch failed.
+    pub fn await_turn_after(&self, batch: BatchId) -> Result<(), BatchError> {
+        self.await_commit(batch)?;
+        let queue = self.write_queues.of(batch.queue_id);
+        drop(queue.lock_when(|state| !state.is_paused() || self.shutdown.is_closing()));
+        Ok(())
+    }
+
     /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.
     ///
     /// # Errors

@@ -38,6 +38,8 @@ pub enum Planted {
     SplitKeysNotCopied,
     /// Copies are moved and erased as if all other copies of their shard worked.
     CopiesNotCounted,
+    /// Followers do not report what they have yet to apply.
+    BacklogNotReported,
     /// A leader accepts writes while its shard is split.
     SplitNotBarred,
     /// A node learns of splits only from the topology.
@@ -60,7 +62,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Planted; 24] = [
+    pub const ALL: [Planted; 25] = [
         Planted::AckBeforeSync,
         Planted::CommitMiscounted,
         Planted::AppliedBeforeCommitted,
@@ -76,6 +78,7 @@ impl Planted {
         Planted::FollowerDoesNotWait,
         Planted::SplitKeysNotCopied,
         Planted::CopiesNotCounted,
+        Planted::BacklogNotReported,
         Planted::SplitNotBarred,
         Planted::SplitNotNoticed,
         Planted::StreamEntryLost,

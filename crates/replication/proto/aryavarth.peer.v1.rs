@@ -114,6 +114,9 @@ pub struct Answer {
     /// How full the disk of the node is: 0 ample, 1 nearly, 2 tight, 3 full.
     #[prost(uint32, tag = "6")]
     pub fullness: u32,
+    /// Absent if the replica applies entries quickly.
+    #[prost(message, optional, tag = "15")]
+    pub backlog: ::core::option::Option<Backlog>,
     /// An answer without a known body is a refusal.
     #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9")]
     pub body: ::core::option::Option<answer::Body>,
@@ -140,6 +143,15 @@ pub mod answer {
         #[prost(message, tag = "9")]
         Received(super::SnapshotPosition),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backlog {
+    #[prost(uint32, tag = "1")]
+    pub millis: u32,
+    #[prost(uint32, tag = "2")]
+    pub effect_micros: u32,
+    #[prost(uint32, tag = "3")]
+    pub age_millis: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Mismatch {

@@ -62,6 +62,7 @@ pub use network::pipe::Messages;
 pub use network::probe::ProbeListener;
 pub use node::{Node, NodeConfig};
 pub use raft::apply_gate::RecordsLock;
+pub use raft::backpressure::Backpressure;
 pub use raft::group::{Basis, Chain, Group, ReadPolicy};
 pub use raft::lease::Lease;
 pub use raft::status::{GroupStatus, Leadership, MemberRole, MemberStatus, Role};

@@ -120,6 +120,13 @@ impl Server {
         self.data.request_shutdown();
     }
 
+    /// As [`shutdown`](Server::shutdown), but a node first serves on while other nodes catch up.
+    pub fn shutdown_when_safe(&self) {
+        let Some(cluster) = &self.cluster else { return self.shutdown() };
+        let data = Arc::clone(&self.data);
+        cluster.stop_when_safe(move || data.request_shutdown());
+    }
+
     /// Starts a shutdown because the node cannot go on.
     pub fn shutdown_because(&self, why: NodeError) {
         // Several groups of a node may report the same reason.
@@ -138,7 +145,7 @@ impl Server {
 
     pub fn handle_signal(&self, signal: Signal) {
         match signal {
-            Signal::End => self.shutdown(),
+            Signal::End => self.shutdown_when_safe(),
             Signal::Reload => self.reload(),
         }
     }

@@ -227,9 +227,10 @@ impl SimServer {
         node.send_admin_request(request).await
     }
 
-    /// Transfers all leaderships, as before a graceful shutdown.
+    /// Waits for other nodes and transfers all leaderships, as before a graceful shutdown.
     pub async fn hand_over(&self) {
         if let Some(member) = self.node().and_then(|node| node.member()) {
+            member.await_other_copies().await;
             member.transfer_all_leaderships().await;
         }
     }

@@ -83,6 +83,8 @@ fn bound(bug: Planted) -> u64 {
         Planted::ClockNotCompared | Planted::SplitNotBarred | Planted::StaleOverlay => 100,
         // The faults of a seed are too short. `golden/copies.rs` finds it.
         Planted::CopiesNotCounted => 0,
+        // Followers are slow only in every fourth seed.
+        Planted::BacklogNotReported => 64,
         Planted::TruncationForgotten => 450,
         Planted::LeaseOnStoppingClock => 600,
     }
@@ -232,6 +234,13 @@ fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn an_evicted_key_that_returns_is_found() {
     find(Planted::EvictionNotLogged, 0);
+}
+
+#[test]
+#[ignore = "planted bug; `.ci/run` runs it"]
+fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
+    let (_, violation) = find(Planted::BacklogNotReported, 3);
+    assert!(violation.contains("the status was ok"), "{violation}");
 }
 
 /// Each key by itself stays linearizable, so only the check of transactions finds this.

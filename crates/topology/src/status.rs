@@ -1,6 +1,6 @@
 //! The answer of `CLUSTER STATUS`, as JSON. Field names are part of the server's interface.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -12,9 +12,10 @@ use crate::{ClusterVersion, Outage, ShardId};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// Every shard is available and has all copies. Replicas may be moving.
+    /// Every shard is available and has all copies, and none is behind. So any one node may fail
+    /// now, and writes continue within 5 s. Replicas may be moving.
     Ok,
-    /// Every shard is available, but copies are missing or a disk is full.
+    /// Every shard is available, but copies are missing or behind, or a disk is full.
     AtRisk,
     /// A shard has no leader, or no majority of its copies.
     #[default]
@@ -42,6 +43,9 @@ pub struct Summary {
     pub problems: Vec<Problem>,
     /// Unavailable shards.
     pub outages: Vec<ShardOutage>,
+    /// Nodes with a copy that [is catching up](Missing::is_catching_up).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub behind: BTreeSet<u64>,
 }
 
 impl fmt::Display for Summary {
@@ -231,12 +235,22 @@ pub enum Missing {
     Corrupt,
     /// The node was removed, and no other has taken its place.
     Removed,
+    /// It receives a snapshot.
     CatchingUp,
+    /// It needs too long to receive or to apply the committed entries.
+    Behind,
     /// It does not answer the shard's leader, though the node is reachable.
     Silent,
     /// The replica has stopped.
     #[serde(other)]
     Stopped,
+}
+
+impl Missing {
+    /// Whether the copy votes, but cannot replace another one yet.
+    pub fn is_catching_up(self) -> bool {
+        matches!(self, Missing::CatchingUp | Missing::Behind)
+    }
 }
 
 impl fmt::Display for Missing {
@@ -247,6 +261,7 @@ impl fmt::Display for Missing {
             Missing::Corrupt => "damaged",
             Missing::Removed => "removed",
             Missing::CatchingUp => "catching up",
+            Missing::Behind => "behind",
             Missing::Silent => "silent",
             Missing::Stopped => "stopped",
         })
@@ -258,14 +273,14 @@ impl fmt::Display for Missing {
 pub struct MissingCopy {
     pub node: u64,
     pub reason: Missing,
-    /// How long it has been missing, if known.
+    /// How long it has been missing, or how far it is behind, if known.
     pub seconds: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Copies {
     pub wanted: usize,
-    /// Nodes whose copies answer and vote.
+    /// Nodes whose copies answer, vote, and are not behind.
     pub live: Vec<u64>,
     pub missing: Vec<MissingCopy>,
     /// Nodes whose loss would stop the shard now.

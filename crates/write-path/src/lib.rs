@@ -41,6 +41,7 @@ mod observer;
 mod open_batch;
 mod outcomes;
 mod overlay;
+mod pacing;
 pub mod planted;
 mod propose;
 mod queues;
@@ -125,6 +126,7 @@ pub struct State {
     chain: Chain,
     chain_state: ChainState,
     gathering: Gathering,
+    pacing: pacing::Pacing,
 }
 
 /// What the open batch waits for while no batch is in flight: the clients that were just answered,
@@ -229,6 +231,7 @@ impl WriteQueue {
             chain: Chain { term: Term(0), number: 0 },
             chain_state: ChainState::Valid,
             gathering: Gathering::default(),
+            pacing: pacing::Pacing::default(),
         };
         WriteQueue { state: Mutex::new(state), changed: Condvar::new(), outcomes }
     }

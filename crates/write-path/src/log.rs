@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::Chain;
+use aryavarth_replication::{Backpressure, Chain};
 
 use super::{BatchError, BatchNumber};
 
@@ -49,6 +49,11 @@ pub trait Log: Send + Sync {
 
     /// Completes `number`, a refused batch, after the batches in flight before it.
     fn complete_after(&self, number: BatchNumber);
+
+    /// The limits for writes, if other replicas apply them slowly.
+    fn backpressure(&self) -> Option<Backpressure> {
+        None
+    }
 
     fn order(&self) -> Order {
         Order::WithGaps

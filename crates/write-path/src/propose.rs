@@ -43,8 +43,9 @@ impl State {
     /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
     #[inline]
     pub fn is_full(&self, share: impl FnOnce() -> usize) -> bool {
-        self.bytes_in_flight >= MAX_GATHERED_BYTES
-            && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64)
+        self.is_throttled()
+            || (self.bytes_in_flight >= MAX_GATHERED_BYTES
+                && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
     }
 
     /// Proposes the open batch, unless it is worth waiting for more writes. Then the next completed
@@ -61,6 +62,7 @@ impl State {
         let Some(window) = self.log.window() else { return true };
         let gathered = self.open.batch.len();
         match self.in_flight.back() {
+            Some(_) if self.is_paced() => false,
             // A small batch waits for the one before it, and grows meanwhile.
             Some(last) => self.in_flight.len() < window && gathered >= last.operations,
             None => {
@@ -74,6 +76,10 @@ impl State {
     /// which it waits for more writes.
     pub(super) fn gather(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         self.log.window()?;
+        if let Some(until) = self.pace(completed) {
+            self.gathering = Gathering { expected: usize::MAX, until };
+            return Some(until);
+        }
         if self.in_flight.is_empty() && completed.operations > 1 {
             let now = clock::monotonic();
             let timeout = gathering_time(now.saturating_sub(completed.proposed_at));

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use aryavarth::{Effect, Operation, WriteBatch};
 use aryavarth_cluster::{LocalShards, clock};
-use aryavarth_replication::{Basis, in_place};
+use aryavarth_replication::{Backpressure, Basis, in_place};
 use aryavarth_topology::{CHANGES, Slot};
 use tokio::sync::mpsc;
 
@@ -115,6 +115,10 @@ impl Log for RaftLog {
 
     fn order(&self) -> Order {
         Order::WithoutGaps
+    }
+
+    fn backpressure(&self) -> Option<Backpressure> {
+        self.shards.of(self.queue_id.shard()).group()?.backpressure()
     }
 
     fn window(&self) -> Option<usize> {

@@ -67,6 +67,26 @@ pub(crate) fn leaders<'n>(
     leaders
 }
 
+/// Why a follower could not replace another copy now, by the report of its leader, and by how long.
+pub(crate) fn missing_for_leader(
+    led: &LeaderReport,
+    node: NodeId,
+    timing: Timing,
+) -> Option<(Missing, Option<Duration>)> {
+    let span =
+        |millis: &BTreeMap<u64, u64>| millis.get(&node.0).copied().map(Duration::from_millis);
+    match span(&led.silence_ms).filter(|silent| *silent >= timing.of(FAILURE_TIMEOUT)) {
+        Some(silent) => Some((Missing::Silent, Some(silent))),
+        None if led.snapshots.contains_key(&node.0) => Some((Missing::CatchingUp, None)),
+        None => span(&led.behind_ms).map(|delay| (Missing::Behind, Some(delay))),
+    }
+}
+
+/// The nodes whose copies vote, but cannot replace another one yet.
+fn catching_up(copies: &Copies) -> impl Iterator<Item = u64> {
+    copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
+}
+
 impl Evidence<'_> {
     pub fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
@@ -87,7 +107,8 @@ impl Evidence<'_> {
             }
         }
         let live = copies.live.len();
-        if live * 2 > voters.len() && (live - 1) * 2 <= voters.len() {
+        let voting = live + catching_up(&copies).count();
+        if voting * 2 > voters.len() && live.saturating_sub(1) * 2 <= voters.len() {
             copies.stops_without.clone_from(&copies.live);
         }
         copies
@@ -119,14 +140,9 @@ impl Evidence<'_> {
         if let Some(reason) = stopped {
             return because(*reason, None);
         }
-        let (leader, led) = self.led.get(&shard)?;
-        let silence = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
-        match silence.filter(|silent| *silent >= self.timing.of(FAILURE_TIMEOUT) && *leader != node)
-        {
-            Some(silent) => because(Missing::Silent, Some(silent)),
-            None if led.snapshots.contains_key(&node.0) => because(Missing::CatchingUp, None),
-            None => None,
-        }
+        let (_, led) = self.led.get(&shard).filter(|(leader, _)| *leader != node)?;
+        missing_for_leader(led, node, self.timing)
+            .and_then(|(reason, since)| because(reason, since))
     }
 
     pub fn summary(&self) -> Summary {
@@ -152,14 +168,13 @@ impl Evidence<'_> {
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
-        Summary { state, moves, problems, outages }
+        let behind = copies.values().flat_map(catching_up).collect();
+        Summary { state, moves, problems, outages, behind }
     }
 
     fn outage(&self, shard: ShardId, copies: &Copies) -> Option<ShardOutage> {
         let all = copies.live.len() + copies.missing.len();
-        // A copy that is catching up votes.
-        let votes = |missing: &&MissingCopy| missing.reason == Missing::CatchingUp;
-        let voting = copies.live.len() + copies.missing.iter().filter(votes).count();
+        let voting = copies.live.len() + catching_up(copies).count();
         let is_leaderless =
             self.leaderless.get(&shard).is_some_and(|since| *since >= self.timing.of(ELECTION));
         let reason = match (voting * 2 > all, is_leaderless) {
@@ -262,6 +277,10 @@ impl Evidence<'_> {
             Missing::CatchingUp => {
                 (format!("{copies} catching up"), "wait until it has the snapshot".to_owned())
             }
+Missing::Behind => (
+format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
+"stop no other node; if this lasts, check its disk and its network".to_owned(),
+),
             Missing::Silent => (
                 format!("{copies} silent{since}, though the node is reachable"),
                 "check the network between the nodes, and its log".to_owned(),

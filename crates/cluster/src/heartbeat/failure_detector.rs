@@ -165,6 +165,7 @@ fn cut_off(topology: &Topology) -> Summary {
         moves: 0,
         problems: vec![problem],
         outages: shards.map(outage).collect(),
+        behind: BTreeSet::new(),
     }
 }
 

@@ -328,6 +328,7 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         }
         let behind = status.lag_of(member);
         led.lag.insert(node, behind);
+        led.behind_ms.extend(member.behind.map(|delay| (node, delay.as_millis() as u64)));
         if let Some(silent) = member.silent_for {
             led.silence_ms.insert(node, silent.as_millis() as u64);
         }

@@ -68,6 +68,8 @@ pub(crate) struct Candidate<'c> {
     pub silent_for: Option<Duration>,
     /// Entries of the leader's log that the replica lacks.
     pub lag: u64,
+    /// Its delay, if it is too far behind to serve soon.
+    pub behind: Option<Duration>,
     /// What the node reports.
     pub health: &'c Health,
     /// Milliseconds that a sync takes on the leader, if its disk is slow, too.
@@ -77,7 +79,7 @@ pub(crate) struct Candidate<'c> {
 
 /// Whether a replica may be given the leadership.
 pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
-    let Candidate { shard, silent_for, lag, health, leader_sync_ms, timing } = candidate;
+    let Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
         return Err(Unfit::Leaving);
     }
@@ -96,7 +98,7 @@ pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     if silent_for.is_none_or(|silent| silent > timing.of(MAX_SILENCE)) {
         return Err(Unfit::Unreachable);
     }
-    if lag > MAX_LAG {
+    if lag > MAX_LAG || behind.is_some() {
         return Err(Unfit::Behind);
     }
     // If all disks are slow, leaderships are still balanced.
@@ -121,6 +123,7 @@ pub(crate) fn fit_by_report(
             shard,
             silent_for,
             lag: 0,
+            behind: None,
             health,
             leader_sync_ms,
             timing,
@@ -131,7 +134,8 @@ pub(crate) fn fit_by_report(
     }
     let silent_for = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
     let lag = led.lag.get(&node.0).copied().unwrap_or(u64::MAX);
-    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
+    let behind = led.behind_ms.get(&node.0).copied().map(Duration::from_millis);
+    fit_to_lead(Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing })
 }
 
 /// Finds the nodes that can take over the groups that this node leads.
@@ -211,8 +215,8 @@ impl Fitness {
         let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
         let member = member.ok_or(Unfit::NoVote)?;
         let (shard, silent_for) = (status.shard, member.silent_for);
-        let lag = status.lag_of(member);
-        fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
+        let (lag, behind) = (status.lag_of(member), member.behind);
+        fit_to_lead(Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing })
     }
 }
 
@@ -250,6 +254,7 @@ mod tests {
             shard: ShardId(3),
             silent_for,
             lag: 2,
+            behind: None,
             health,
             leader_sync_ms: 0,
             timing: Timing::default(),

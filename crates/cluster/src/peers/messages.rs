@@ -308,6 +308,9 @@ pub struct LeaderReport {
     pub lag: BTreeMap<u64, u64>,
     /// By member: milliseconds since it last answered. A member that never answered is absent.
     pub silence_ms: BTreeMap<u64, u64>,
+    /// By member that is too far behind to replace another one: its delay in milliseconds.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub behind_ms: BTreeMap<u64, u64>,
     /// By member: bytes of the snapshot that is being sent to it.
     pub snapshots: BTreeMap<u64, u64>,
     /// Members that did not take over from this leader in time, and are not asked again yet.

@@ -254,6 +254,7 @@ mod tests {
             role: MemberRole::Voter,
             matched: Some(EntryIndex(*matched)),
             silent_for: Some(Duration::from_secs(*silent)),
+            behind: None,
             snapshot: None,
         });
         GroupStatus {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::effects;
 use crate::entry_log::{EntryId, ShardId, Term};
 use crate::proto::{self, answer, request};
+use crate::raft::backlog::Backlog;
 use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
 use crate::security::identity::NodeId;
@@ -181,7 +182,7 @@ pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
         Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Response::Refused | Response::Contradiction(_) => None,
     };
-    proto::Answer { id: 0, body, fullness: fullness as u32 }
+    proto::Answer { id: 0, body, fullness: fullness as u32, backlog: None }
 }
 
 pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
@@ -197,6 +198,23 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
         Some(answer::Body::Installed(base)) => Response::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Response::Outdated(Term(term)),
         Some(answer::Body::Received(_)) | None => Response::Refused,
+    }
+}
+
+pub(crate) fn backlog(backlog: Backlog) -> proto::Backlog {
+    let limited = |number: u128| u32::try_from(number).unwrap_or(u32::MAX);
+    proto::Backlog {
+        millis: limited(backlog.time.as_millis()),
+        effect_micros: limited(backlog.effect_time.as_micros()),
+        age_millis: limited(backlog.age.as_millis()),
+    }
+}
+
+pub(crate) fn to_backlog(backlog: proto::Backlog) -> Backlog {
+    Backlog {
+        time: Duration::from_millis(backlog.millis.into()),
+        effect_time: Duration::from_micros(backlog.effect_micros.into()),
+        age: Duration::from_millis(backlog.age_millis.into()),
     }
 }
 

@@ -6,12 +6,20 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_raft::Role;
+use tokio::task::JoinHandle;
 
 use crate::entry_log::EntryIndex;
 use crate::error::Result;
+use crate::raft::delays;
+use crate::raft::group::Group;
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::state::State;
-use crate::runtime;
+use crate::raft::stepping_down::step_down;
+use crate::raft::timing::Timing;
+use crate::runtime::{self, Moment};
 
 /// Maximum number of entries that are applied before the callers that proposed them are notified.
 const APPLIED_AT_ONCE: u64 = 1024;
@@ -29,23 +37,50 @@ pub(crate) fn start(replica: &Arc<Replica>) {
 }
 
 async fn run(replica: &Arc<Replica>) -> Result<()> {
+    let mut handover: Option<JoinHandle<()>> = None;
     while !replica.gate.is_sealed() {
-        let next = next_entries(&replica.state());
-        let Some(indexes) = next else {
+        let next = begin_step(&mut replica.state());
+        #[cfg_attr(
+            not(feature = "simulation"),
+            expect(unused_variables, reason = "for slow disks")
+        )]
+        let Some((indexes, effects)) = next else {
             replica.to_apply.notified().await;
             continue;
         };
         let last = EntryIndex(indexes.end.0 - 1);
         // Entries that have left the cache may be large.
         let work = replica.cache.work(indexes).unwrap_or(usize::MAX);
+        #[cfg(feature = "simulation")]
+        if let Some(host) = crate::simulation::Host::current() {
+            host.await_effects(effects).await;
+        }
         replica.gate.apply(&replica.log, last, work).await?;
-        replica.step(|state| state.applied(last))?;
+        let is_late = replica.step(|state| {
+            state.applied(last);
+            is_late_leader(state, replica.timing)
+        })?;
+        if is_late && handover.as_ref().is_none_or(JoinHandle::is_finished) {
+            let group = Group::from(Arc::clone(replica));
+            handover = Some(runtime::spawn(async move { step_down(&group).await }));
+        }
     }
     Ok(())
 }
 
-fn next_entries(state: &State) -> Option<Range<EntryIndex>> {
+/// Whether this node has won an election, but is far from ready. Another voter may serve sooner.
+fn is_late_leader(state: &State, timing: Timing) -> bool {
+    state.raft.role() == Role::Leader
+        && !state.raft.is_ready()
+        && delays::behind(Duration::ZERO, state.backlog.estimate(Moment::now()), timing).is_some()
+}
+
+/// The entries to apply next, and the number of their effects.
+fn begin_step(state: &mut State) -> Option<(Range<EntryIndex>, u64)> {
     let start = state.raft.last_applied().map_or(0, |applied| applied.index.0 + 1);
     let end = (state.to_apply?.index.0 + 1).min(start + APPLIED_AT_ONCE);
-    (start < end).then_some(EntryIndex(start)..EntryIndex(end))
+    (start < end).then(|| {
+        let (last, effects) = state.backlog.begin_step(EntryIndex(end - 1), Moment::now());
+        (EntryIndex(start)..last.next(), effects)
+    })
 }

@@ -19,6 +19,9 @@
 //! | `lease.rs` | leader lease: whether a leader may answer a read without asking its followers |
 //! | `status.rs` | who leads; the state of a group and its members |
 //! | `needed.rs` | the first entry that some member may lack |
+//! | `backlog.rs` | how long a replica needs to apply what it has stored |
+//! | `delays.rs` | which followers are too far behind to replace another replica |
+//! | `backpressure.rs` | the pace of writes that a majority can apply |
 //! | `disk_space.rs` | whether a majority has space for more |
 //! | `stepping_down.rs` | a leader with a corrupt log steps down |
 //! | `pledge.rs` | a replica that was removed and added again votes as before |
@@ -27,6 +30,9 @@
 
 pub(crate) mod applier;
 pub(crate) mod apply_gate;
+pub(crate) mod backlog;
+pub(crate) mod backpressure;
+pub(crate) mod delays;
 pub(crate) mod disk_space;
 pub(crate) mod entry;
 pub(crate) mod group;

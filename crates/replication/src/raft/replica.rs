@@ -168,8 +168,14 @@ impl Replica {
 
     fn perform(self: &Arc<Self>, actions: Actions) {
         actions.requests.into_iter().for_each(|request| self.send(request));
+        // Slower writes would not help a replica with a corrupt log.
+        let backlog = actions.backlog.filter(|_| !self.gate.is_blocked()).map(wire::backlog);
+        #[cfg(feature = "simulation")]
+        let backlog = backlog.filter(|_| {
+            !aryavarth::planted::is_planted(aryavarth::planted::Planted::BacklogNotReported)
+        });
         for (answer, respond) in actions.answers {
-            respond(wire::answer(answer, self.store.fullness()));
+            respond(proto::Answer { backlog, ..wire::answer(answer, self.store.fullness()) });
         }
         actions.outcomes.into_iter().for_each(|(done, outcome)| done(outcome));
         self.changed.notify_waiters();
@@ -209,10 +215,12 @@ impl Replica {
             _ => answer,
         };
         let _ = self.step(|state| {
+            state.raft.answered(ticket, answer);
             if let Some(received) = received.filter(|_| answer != Response::Refused) {
                 state.disk_space.note(ticket.to, ticket.sent.into(), wire::to_fullness(&received));
+                let backlog = received.backlog.map(wire::to_backlog);
+                state.delays.note(&state.raft, ticket.to, backlog, Moment::now());
             }
-            state.raft.answered(ticket, answer);
         });
     }
 

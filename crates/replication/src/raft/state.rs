@@ -7,6 +7,8 @@ use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::{Error, Result};
+use crate::raft::backlog::{Backlog, BacklogMeter};
+use crate::raft::delays::Delays;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::entry::{Outgoing, Raft, Write};
 use crate::raft::group::Chain;
@@ -33,6 +35,8 @@ pub(crate) struct State {
     /// The last chain of which a proposal was refused.
     pub broken_chain: Option<Chain>,
     pub disk_space: DiskSpace,
+    pub backlog: BacklogMeter,
+    pub delays: Delays,
     /// When the writes that the writer is performing count as stalled.
     pub write_deadline: Option<Moment>,
     /// Set when this node steps down because its entries did not reach a majority.
@@ -51,6 +55,8 @@ pub(crate) struct State {
 pub(crate) struct Actions {
     pub requests: Vec<Outgoing>,
     pub answers: Vec<(Response, Respond)>,
+    /// What the answers report.
+    pub backlog: Option<Backlog>,
     pub outcomes: Vec<(Done, Result<EntryIndex>)>,
 }
 
@@ -63,6 +69,8 @@ impl State {
             to_apply: None,
             broken_chain: None,
             disk_space: DiskSpace::default(),
+            backlog: BacklogMeter::default(),
+            delays: Delays::default(),
             write_deadline: None,
             could_not_commit: false,
             watchers: None,
@@ -119,6 +127,7 @@ impl State {
         let committed = self.raft.last_committed().map(|id| id.index);
         assert!(Some(index) <= committed, "only committed entries are applied");
         self.raft.applied(index);
+        self.backlog.end_step(index, Moment::now());
         let count = self.pending.partition_point(|(id, _)| id.index <= index);
         self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
     }
@@ -126,6 +135,7 @@ impl State {
     /// A snapshot has replaced the log.
     pub fn installed(&mut self, base: EntryId, members: Membership) {
         self.raft.installed(base, members);
+        self.backlog = BacklogMeter::default();
         self.fail_pending_after(None, &DEPOSED);
     }
 
@@ -187,7 +197,16 @@ impl State {
         let mut requests = Vec::new();
         for output in self.raft.outputs() {
             match output {
-                Output::Write(write) => self.writes.push(write),
+                Output::Write(write) => {
+                    match &write {
+                        Write::Append(entries) => self.backlog.push(entries, Moment::now()),
+                        Write::TruncateAfter(last) => {
+                            self.backlog.truncate_after(last.map(|id| id.index))
+                        }
+                        _ => {}
+                    }
+                    self.writes.push(write);
+                }
                 Output::SteppedDown(obstacle) => {
                     tracing::warn!("shard {shard}: {obstacle}; this node steps down");
                     self.could_not_commit |= obstacle == Obstacle::EntriesLost;
@@ -208,8 +227,9 @@ impl State {
             self.fail_pending_after(kept.map(|(id, _)| *id), &DEPOSED);
         }
         let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
-        let answers = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
-        Actions { requests, answers, outcomes: std::mem::take(&mut self.outcomes) }
+        let answers: Vec<_> = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
+        let backlog = answers.first().and_then(|_| self.backlog.estimate(Moment::now()));
+        Actions { requests, answers, backlog, outcomes: std::mem::take(&mut self.outcomes) }
     }
 
     /// Stops for good, and fails everything that waits.
@@ -218,7 +238,12 @@ impl State {
         self.fail_pending_after(None, &STOPPED_EARLY);
         let answers =
             self.held.drain(..).map(|(_, respond)| (Response::Refused, respond)).collect();
-        Actions { requests: Vec::new(), answers, outcomes: std::mem::take(&mut self.outcomes) }
+        Actions {
+            requests: Vec::new(),
+            answers,
+            backlog: None,
+            outcomes: std::mem::take(&mut self.outcomes),
+        }
     }
 }
 

@@ -46,6 +46,9 @@ pub struct MemberStatus {
     pub matched: Option<EntryIndex>,
     /// On the leader: for how long the member has not answered, or has answered only heartbeats.
     pub silent_for: Option<Duration>,
+    /// On the leader: how long the member needs to receive and apply the committed entries, if that is
+    /// too long for it to replace another replica.
+    pub behind: Option<Duration>,
     /// On the leader: the snapshot that is being sent to the member.
     pub snapshot: Option<SnapshotProgress>,
 }
@@ -93,7 +96,11 @@ pub(crate) fn leader(raft: &Raft) -> Option<Leader> {
     Some(Leader { node, address: raft.members().addresses().get(&node).cloned() })
 }
 
-pub(crate) fn members(raft: &Raft, snapshots: &[(NodeId, SnapshotProgress)]) -> Vec<MemberStatus> {
+pub(crate) fn members(
+    raft: &Raft,
+    snapshots: &[(NodeId, SnapshotProgress)],
+    behind: impl Fn(NodeId) -> Option<Duration>,
+) -> Vec<MemberStatus> {
     let now = Moment::now();
     let member = |(&node, address): (&NodeId, &String)| MemberStatus {
         node,
@@ -101,6 +108,7 @@ pub(crate) fn members(raft: &Raft, snapshots: &[(NodeId, SnapshotProgress)]) -> 
         role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
         matched: raft.matched(node).map(|matched| matched.index),
         silent_for: raft.silent_since(node).map(|since| now - Moment::from(since)),
+        behind: behind(node),
         snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
     };
     raft.members().addresses().iter().map(member).collect()

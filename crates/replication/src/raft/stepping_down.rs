@@ -51,7 +51,7 @@ pub(crate) async fn purge_corrupt_entries(group: Group) {
     }
 }
 
-async fn step_down(group: &Group) {
+pub(crate) async fn step_down(group: &Group) {
     if let Err(error) = group.step_down().await {
         tracing::warn!("shard {}: no other node has become leader yet: {error}", group.shard());
     }

@@ -47,6 +47,7 @@ struct State {
     clock: Clock,
     random: Random,
     pace: Pace,
+    effect_time: Duration,
     life: Life,
     sleepers: Vec<Waker>,
     tasks: Vec<AbortHandle>,
@@ -81,7 +82,15 @@ impl Host {
         let clock = Clock { at: Instant::now(), shown, rate };
         let (sleepers, tasks) = (Vec::new(), Vec::new());
         let random = Random::new(seed);
-        let state = State { clock, random, pace, life: Life::Running, sleepers, tasks };
+        let state = State {
+            clock,
+            random,
+            pace,
+            effect_time: Duration::ZERO,
+            life: Life::Running,
+            sleepers,
+            tasks,
+        };
         Host(Arc::new(Mutex::new(state)))
     }
 
@@ -160,6 +169,19 @@ impl Host {
 
     pub fn set_pace(&self, pace: Pace) {
         self.state().pace = pace;
+    }
+
+    /// Makes each applied effect take this long, as if it waited for a slow disk.
+    pub fn set_effect_time(&self, time: Duration) {
+        self.state().effect_time = time;
+    }
+
+    /// Waits for the disk before so many effects are applied.
+    pub(crate) async fn await_effects(&self, effects: u64) {
+        let time = self.state().effect_time.mul_f64(effects as f64);
+        if !time.is_zero() {
+            tokio::time::sleep(time).await;
+        }
     }
 
     /// Suspends the machine until it is resumed.

@@ -102,7 +102,7 @@ impl Health {
 }
 
 /// Why clients should not use this node: it has no cluster, some of its replicas have stopped or
-/// have no leader, or it has yet to catch up after a restart.
+/// have no leader, or it has yet to catch up.
 pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let view = cluster.views.newest();
     if cluster.awaits_init() {
@@ -134,6 +134,9 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let advice = if has_majorities { String::new() } else { format!(": {LOST_MAJORITY_ADVICE}") };
     match leaderless.len() {
         0 if behind > 0 => Some(format!("{behind} replicas have yet to catch up")),
+        0 if cluster.is_behind_others() => {
+            Some("replicas behind their leaders; see `aryavarth cluster status`".to_owned())
+        }
         0 => {
             let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
             let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;

@@ -205,7 +205,7 @@ impl LongCommand {
             let proposed = state.propose(batch);
             drop(state);
             if let Some(earlier) = earlier.replace(proposed) {
-                data.await_commit(earlier)?;
+                data.await_turn_after(earlier)?;
             }
         }
         // An answered batch has renewed the lease, which the root needs.

@@ -1,5 +1,7 @@
 //! The client of the final checks. It asks the leaders until it gets an answer.
 
+use std::time::Duration;
+
 use aryavarth_replication::ShardId;
 use aryavarth_testkit::Reply;
 use aryavarth_testkit::linearizability::{Answer, Request};
@@ -38,7 +40,18 @@ impl Judge<'_> {
         request: Request,
         words: Style,
     ) -> Result<Response, String> {
-        let deadline = Instant::now() + self.cluster.elections();
+        self.insist_within(self.cluster.elections(), shard, subject, request, words).await
+    }
+
+    pub async fn insist_within(
+        &self,
+        within: Duration,
+        shard: ShardId,
+        subject: &Subject,
+        request: Request,
+        words: Style,
+    ) -> Result<Response, String> {
+        let deadline = Instant::now() + within;
         while Instant::now() < deadline {
             let call = begin(JUDGE, &subject.name, request, self.cluster.trace.now());
             if let Some(mut connection) = self.connect_to_leader(shard) {
@@ -60,7 +73,7 @@ impl Judge<'_> {
             }
             self.cluster.sleep(TICK).await?;
         }
-        Err(format!("shard {shard} is unavailable, without any fault"))
+        Err(format!("shard {shard} is unavailable for {within:?}"))
     }
 
     /// The replies to reads in one transaction, from the leader of a shard.

@@ -396,6 +396,13 @@ impl Machine {
         }
     }
 
+    /// Makes each effect that its present process applies take this long.
+    pub fn set_effect_time(&self, time: Duration) {
+        if let Some(process) = self.process() {
+            process.running.host.set_effect_time(time);
+        }
+    }
+
     /// Suspends it.
     pub fn pause(&self) {
         if let Some(process) = self.process() {

@@ -25,6 +25,7 @@
 //! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
 //! | `raft_checker.rs`, `watched_store.rs` | checks what the groups do to their logs |
 //! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
+//! | `failover.rs` | if the status is `ok` with slow followers, a failure stops writes only briefly |
 //! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
 //! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
 //! | `trace.rs` | hash of all events |
@@ -36,6 +37,7 @@ mod cluster;
 mod collections;
 mod disk_corruption;
 mod expiry;
+mod failover;
 mod final_checks;
 mod history;
 mod judge;

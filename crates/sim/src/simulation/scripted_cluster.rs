@@ -238,6 +238,22 @@ impl ScriptedCluster {
         }
     }
 
+    /// Makes each effect that a node applies take this long, as on a slow disk.
+    pub fn set_effect_time(&self, machine: MachineId, time: Duration) {
+        self.machines[&machine].set_effect_time(time);
+    }
+
+    /// Stops a node as after `SIGTERM`.
+    pub fn stop_gracefully(&mut self, machine: MachineId) {
+        let Ok(process) = self.process(machine) else { return };
+        let Running { host, server } = process.running.clone();
+        // A panic is recorded as a violation.
+        let _ = self
+            .runtime
+            .block_on(async { host.spawn(async move { server.hand_over().await }).await });
+        self.crash(machine, CrashPlan::KillProcess);
+    }
+
     /// Suspends a node.
     pub fn pause(&self, machine: MachineId) {
         let _entered = self.runtime.enter();

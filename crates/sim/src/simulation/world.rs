@@ -32,6 +32,8 @@ pub struct World {
     pub(super) background_work: BackgroundWork,
     pub(super) collections: Collections,
     pub(super) transactions: Transactions,
+    /// Whether the run ends with a failure among slow followers.
+    checks_failover: bool,
     /// Stops the clients.
     stop: Arc<AtomicBool>,
 }
@@ -47,6 +49,7 @@ impl World {
             background_work: BackgroundWork::new(seed),
             collections: Collections::new(seed),
             transactions: Transactions::new(seed),
+            checks_failover: seed % 4 == 3,
             stop: Arc::default(),
         }
     }
@@ -73,6 +76,10 @@ impl World {
         match cluster.replaces_itself() {
             true => await_repaired(cluster, supervisor).await?,
             false => replace_corrupt(cluster, supervisor, operator).await?,
+        }
+        if self.checks_failover {
+            self.check_failover().await?;
+            self.heal().await?;
         }
         self.stop_clients(clients).await?;
         self.check_end().await

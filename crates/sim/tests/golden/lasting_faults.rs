@@ -1,6 +1,8 @@
 //! Faults that do not end, with the timeouts of real nodes. While a majority can talk to each other,
 //! writes commit within a bound, every request gets an answer, and the status is true.
 
+mod slow_followers;
+
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;

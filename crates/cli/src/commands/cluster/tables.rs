@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_topology::Mode;
 use aryavarth_topology::shared::SharedStatus;
-use aryavarth_topology::status::{ClusterStatus, NodeStatus, ShardStatus, Upgrade};
+use aryavarth_topology::status::{ClusterStatus, Missing, NodeStatus, ShardStatus, Upgrade};
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 
 use crate::output::counted;
@@ -201,13 +201,20 @@ fn roles(status: &ClusterStatus, text: &mut String) {
             node.client.clone(),
             node.peer.clone(),
             node.zone.clone().unwrap_or_else(unknown),
-            data.lag.get(&node.id).map_or_else(unknown, ToString::to_string),
+            behind(data, node.id).unwrap_or_else(unknown),
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             release(status, node),
         ]);
     }
     table.show(text);
+}
+
+/// The delay of a copy that is too far behind, or else the number of entries that it lacks.
+fn behind(shard: &ShardStatus, node: u64) -> Option<String> {
+    let mut late = shard.copies.missing.iter().filter(|copy| copy.reason == Missing::Behind);
+    let delay = late.find(|copy| copy.node == node).and_then(|copy| copy.seconds);
+    delay.map(|seconds| format!("{seconds} s")).or_else(|| shard.lag.get(&node).map(u64::to_string))
 }
 
 fn release(status: &ClusterStatus, node: &NodeStatus) -> String {

@@ -150,7 +150,7 @@ impl Led {
             }
             let proposed = state.propose(std::mem::take(batch));
             drop(state);
-            data.await_commit(proposed)?;
+            data.await_turn_after(proposed)?;
         }
         Ok(())
     }

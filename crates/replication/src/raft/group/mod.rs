@@ -25,6 +25,7 @@ use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
+use crate::raft::backpressure::Backpressure;
 use crate::raft::replica::{NodeContext, Replica};
 use crate::raft::status::{self, GroupStatus, Leadership};
 use crate::raft::stepping_down::step_down_while_blocked;
@@ -107,6 +108,12 @@ impl Group {
         state.disk_space.can_grow(state.raft.members().voter_sets(), own, since)
     }
 
+    /// On the leader: the limits for writes, unless a majority applies them easily.
+    pub fn backpressure(&self) -> Option<Backpressure> {
+        let state = self.0.state();
+        state.delays.backpressure(&state.raft, self.0.timing)
+    }
+
     /// Whether this node leads and can answer reads.
     pub fn is_leader(&self) -> bool {
         self.0.state().is_ready()
@@ -154,7 +161,9 @@ impl Group {
             purged: log.purged(),
             config: log.committed_config(),
             changing: raft.has_pending_config() || raft.members().goal().is_some(),
-            members: status::members(raft, &snapshots),
+            members: status::members(raft, &snapshots, |node| {
+                state.delays.of(raft, node, self.0.timing)
+            }),
         }
     }
 

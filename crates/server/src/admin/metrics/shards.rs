@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aryavarth_cluster::status::Condition;
 use aryavarth_cluster::{Clustered, Standings};
 use aryavarth_replication::{EntryId, EntryIndex, GroupStatus, Role, SnapshotProgress};
 use prometheus_client::metrics::MetricType;
@@ -40,6 +41,13 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
     of_clock(page, cluster)?;
     let view = cluster.views.newest();
     let (Some(topology), Some(node)) = (&view.topology, view.myself) else { return Ok(()) };
+    let is_ok = u64::from(view.summary.state == Condition::Ok);
+    page.gauge(
+        "aryavarth_cluster_ok",
+        "1 if the status is ok: any one node may fail now",
+        None,
+        is_ok,
+    )?;
     page.gauge("aryavarth_cluster_node", "The number of this node", None, node.0)?;
     page.gauge("aryavarth_cluster_nodes", "Nodes known", None, topology.nodes().len() as u64)?;
     page.gauge(

@@ -21,6 +21,7 @@ use crate::proxy::replicated::Replicated;
 use crate::rdb_files::state::{Busy, FinalSave};
 use crate::rdb_files::{self, AtShutdown, names};
 use crate::run::ServerContext;
+use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
@@ -212,11 +213,12 @@ fn shutdown(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (mut save, mut nosave, mut abort, mut force) = (false, false, false, false);
+    let mut stop: fn(&Server) = Server::shutdown_when_safe;
     for at in 1..args.len() {
         match args[at].to_ascii_lowercase().as_slice() {
             b"save" => save = true,
             b"nosave" => nosave = true,
-            b"now" => {}
+            b"now" => stop = Server::shutdown,
             b"force" => force = true,
             b"abort" => abort = true,
             _ => return Err(CommandError::Syntax),
@@ -236,7 +238,7 @@ fn shutdown(
             if force || saved.is_ok() {
                 let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
                 server.checkpoints.set_final_save(last);
-                server.shutdown();
+                stop(server);
                 await_handover(&server.data.shutdown, server.replicated.as_ref());
                 return Ok(());
             }
@@ -246,7 +248,7 @@ fn shutdown(
     if nosave {
         cx.server().checkpoints.set_final_save(FinalSave::Never);
     }
-    cx.server().shutdown();
+    stop(cx.server());
     if cx.server().cluster.is_none() {
         return Ok(());
     }

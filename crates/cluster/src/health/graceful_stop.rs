@@ -1,0 +1,121 @@
+//! A node that is asked to stop first waits for the copies that must replace it.
+//!
+//! It judges them as the status does, but by fresh reports of the leaders. They must also have all
+//! entries that were committed at the request: a burst of writes takes seconds to show as a delay.
+//!
+//! It waits only for copies that are catching up. Otherwise no cluster could be stopped as a whole.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_replication::Group;
+use aryavarth_topology::NodeId;
+use tokio::time::{Instant, timeout};
+
+use crate::health::assessment::missing_for_leader;
+use crate::member::Member;
+use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
+use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::tasks::{all, spawn};
+
+/// The service file and the chart give a stop two minutes more.
+const MAX_WAIT: Duration = Duration::from_secs(300);
+/// How long the stop waits for a node that may hang.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval between two checks doubles from the first to the last.
+const FIRST_INTERVAL: Duration = Duration::from_millis(10);
+const LAST_INTERVAL: Duration = Duration::from_millis(500);
+/// A longer wait is logged. From then on it outlasts an election or a silence of this length.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The other copies of a shard.
+enum Others {
+    /// They are a majority that can serve.
+    Ready,
+    /// They will be one when this node has caught up.
+    CatchingUp(NodeId),
+    /// Too few of them answer, or the leader does not.
+    Absent,
+}
+
+impl Member {
+    /// Waits while the stop of this node would halt the writes of a shard until another node has
+    /// caught up, but at most for some minutes.
+    pub async fn await_other_copies(self: &Arc<Self>) {
+        let groups = self.node.groups().into_iter();
+        let waits = groups.map(|group| spawn(await_group(Arc::clone(self), group)));
+        if timeout(MAX_WAIT, all(waits.collect())).await.is_err() {
+            tracing::warn!("other nodes still behind: stopping anyway; writes wait for them");
+        }
+    }
+}
+
+async fn await_group(member: Arc<Member>, group: Group) {
+    let goal = group.status().committed.map(|id| id.index.0);
+    let (begun, mut interval) = (Instant::now(), FIRST_INTERVAL);
+    let mut last_needed: Option<Instant> = None;
+    while !member.lifetime.is_stopping() {
+        match others(&member, &group, goal).await {
+            Others::CatchingUp(node) => {
+                if begun.elapsed() >= PATIENCE && last_needed.replace(Instant::now()).is_none() {
+                    tracing::warn!(
+                        "stop delayed: node {node} is behind in shard {}; `SHUTDOWN NOW` does not wait",
+                        group.shard()
+                    );
+                }
+            }
+            Others::Absent if last_needed.is_some_and(|at| at.elapsed() < PATIENCE) => {}
+            Others::Ready | Others::Absent => return,
+        }
+        member.lifetime.rest(interval).await;
+        interval = LAST_INTERVAL.min(2 * interval);
+    }
+}
+
+/// A copy is ready only with the entry `goal`.
+async fn others(member: &Member, group: &Group, goal: Option<u64>) -> Others {
+    let Some(led) = report(member, group).await else { return Others::Absent };
+    let (mut ready, mut late) = (0, Vec::new());
+    for node in led.voters.iter().copied().map(NodeId).filter(|node| *node != member.id()) {
+        let lag = led.lag.get(&node.0).copied().unwrap_or(0);
+        match missing_for_leader(&led, node, member.timing()) {
+            None if led.last.and_then(|last| last.checked_sub(lag)) >= goal => ready += 1,
+            Some((reason, _)) if !reason.is_catching_up() => {}
+            _ => late.push(node),
+        }
+    }
+    if ready * 2 > led.voters.len() || !led.voters.contains(&member.id().0) {
+        return Others::Ready;
+    }
+    for node in late {
+        ready += usize::from(can_catch_up(member, node).await);
+        if ready * 2 > led.voters.len() {
+            return Others::CatchingUp(node);
+        }
+    }
+    Others::Absent
+}
+
+async fn report(member: &Member, group: &Group) -> Option<LeaderReport> {
+    let leader = group.leadership().borrow().leader.as_ref()?.node;
+    if leader == member.id() {
+        return member.led(group.shard()).ok();
+    }
+    match ask(member, leader, &PeerRequest::Members(group.shard().0)).await? {
+        PeerResponse::Members(led) => Some(*led),
+        _ => None,
+    }
+}
+
+/// A node that has just stopped does not count as silent yet, so it is asked.
+async fn can_catch_up(member: &Member, node: NodeId) -> bool {
+    match ask(member, node, &PeerRequest::Health).await {
+        Some(PeerResponse::Health(health)) => !health.leaving && !health.disk_full,
+        // A congested link may delay the answer.
+        _ => member.known().summary.behind.contains(&node.0),
+    }
+}
+
+async fn ask(member: &Member, node: NodeId, question: &PeerRequest) -> Option<PeerResponse> {
+    timeout(ANSWER_TIMEOUT, member.peers.ask(node, question, PROMPT_TIMEOUT)).await.ok()?.ok()
+}

@@ -1,0 +1,146 @@
+//! How long a replica needs to apply the entries that it has stored. As a new leader, it would take
+//! no writes for that long.
+//!
+//! The estimate is the number of effects times the time that recent ones took. The age of an entry
+//! would not do: a disk can need a minute for the writes of one second.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aryavarth_raft::Payload;
+
+use crate::entry_log::EntryIndex;
+use crate::raft::entry::Entry;
+use crate::runtime::Moment;
+
+/// A measurement ends after this many effects, or after this time.
+const SAMPLE_EFFECTS: u64 = 128;
+const SAMPLE_TIME: Duration = Duration::from_millis(100);
+/// A replica that is faster than both reports nothing.
+const NOTABLE_TIME: Duration = Duration::from_millis(100);
+const NOTABLE_EFFECT_TIME: Duration = Duration::from_micros(100);
+
+/// What a follower reports with its answers. A shorter one is less.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Backlog {
+    /// The estimated time for all stored entries.
+    pub time: Duration,
+    pub effect_time: Duration,
+    /// How long the oldest of these entries has waited.
+    pub age: Duration,
+}
+
+#[derive(Clone, Copy)]
+struct Stored {
+    index: EntryIndex,
+    effects: u64,
+    at: Moment,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    effects: u64,
+    time: Duration,
+}
+
+/// The entries that a replica has not applied, and its speed.
+#[derive(Default)]
+pub(crate) struct BacklogMeter {
+    entries: VecDeque<Stored>,
+    /// The sum over `entries`.
+    effects: u64,
+    /// It includes the effects that are being applied, but not their time.
+    sample: Sample,
+    applying_since: Option<Moment>,
+    /// The time of an effect in the last two samples, the newer one first.
+    effect_times: [Duration; 2],
+}
+
+impl BacklogMeter {
+    pub fn push(&mut self, entries: &[Entry], at: Moment) {
+        for entry in entries {
+            if let Payload::Data(batch) = &entry.payload {
+                let effects = batch.len() as u64;
+                self.entries.push_back(Stored { index: entry.id.index, effects, at });
+                self.effects += effects;
+            }
+        }
+    }
+
+    pub fn truncate_after(&mut self, last: Option<EntryIndex>) {
+        let kept = self.entries.partition_point(|entry| Some(entry.index) <= last);
+        self.effects -= self.entries.drain(kept..).map(|entry| entry.effects).sum::<u64>();
+    }
+
+    /// Begins to apply entries up to `last`, or fewer, so that the estimate stays current. Returns the
+    /// last of them, and the number of their effects.
+    pub fn begin_step(&mut self, mut last: EntryIndex, now: Moment) -> (EntryIndex, u64) {
+        let in_time = SAMPLE_TIME.as_nanos() / self.effect_times[0].as_nanos().max(1);
+        let (most, mut effects) = (SAMPLE_EFFECTS.max(in_time as u64), 0);
+        for entry in self.entries.iter().take_while(move |entry| entry.index <= last) {
+            effects += entry.effects;
+            if effects >= most {
+                last = entry.index;
+                break;
+            }
+        }
+        self.sample.effects += effects;
+        self.applying_since = Some(now);
+        (last, effects)
+    }
+
+    pub fn end_step(&mut self, last: EntryIndex, now: Moment) {
+        let applied = self.entries.partition_point(|entry| entry.index <= last);
+        self.effects -= self.entries.drain(..applied).map(|entry| entry.effects).sum::<u64>();
+        self.sample.time += now - self.applying_since.take().unwrap_or(now);
+        let Sample { effects, time } = self.sample;
+        if effects >= SAMPLE_EFFECTS || time >= SAMPLE_TIME {
+            self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];
+            self.sample = Sample::default();
+        }
+    }
+
+    /// `None` if the replica keeps up easily.
+    pub fn estimate(&self, now: Moment) -> Option<Backlog> {
+        let running = self.sample.time + (now - self.applying_since.unwrap_or(now));
+        let at_least = running.div_f64(self.sample.effects.max(SAMPLE_EFFECTS) as f64);
+        // One slow sample may come from a pause of the process.
+        let effect_time = self.effect_times[0].min(self.effect_times[1]).max(at_least);
+        // A step that does not end is a backlog too, however few effects it has.
+        let stalled = now - self.applying_since.unwrap_or(now);
+        let time = effect_time.mul_f64(self.effects as f64).max(stalled);
+        let age = now - self.entries.front().map_or(now, |oldest| oldest.at);
+        (time >= NOTABLE_TIME || effect_time >= NOTABLE_EFFECT_TIME).then_some(Backlog {
+            time,
+            effect_time,
+            age,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth::{EntryId, WriteBatch};
+
+    use super::*;
+
+    #[test]
+    fn two_slow_steps_make_a_backlog_and_one_does_not() {
+        let (mut meter, mut now) = (BacklogMeter::default(), Moment::now());
+        let mut batch = WriteBatch::new();
+        (0..200_u8).for_each(|key| _ = batch.set([key], ""));
+        let payload = Payload::Data(Arc::new(batch));
+        let entry = |index| Entry { id: EntryId::new(1, index), payload: payload.clone() };
+        meter.push(&(0..12).map(entry).collect::<Vec<_>>(), now);
+        for (committed, last, seconds) in [(0, 0, None), (11, 1, Some(10))] {
+            assert_eq!(meter.begin_step(EntryIndex(committed), now), (EntryIndex(last), 200));
+            now = now + Duration::from_secs(1);
+            meter.end_step(EntryIndex(last), now);
+            assert_eq!(meter.estimate(now).map(|it| it.time.as_secs()), seconds);
+        }
+        meter.truncate_after(Some(EntryIndex(1)));
+        assert_eq!(meter.estimate(now).unwrap().time, Duration::ZERO);
+    }
+}
