@@ -21,12 +21,12 @@ use aryavarth_data::fieldsets::Fieldsets;
 use aryavarth_data::{Caller, ReadFrom, Sender};
 use aryavarth_resp::{Args, Protocol};
 use aryavarth_topology::Database;
-use aryavarth_write_path::WatchFlag;
+use aryavarth_write_path::{QueueId, WatchFlag};
 
 use self::key_wait::KeyWait;
 pub use self::transaction::Transaction;
 use self::waiting::Waiting;
-use self::watched_keys::WatchedKeys;
+use self::watched_keys::{RemoteWatch, WatchedKeys};
 use crate::clients::{Client, Receiver};
 use crate::net::Transfer;
 use crate::net::tunnel::Tunnel;
@@ -215,6 +215,7 @@ impl Session {
     pub fn serve_console(&mut self, login: Option<(Login, Database)>) {
         // The page must show a change that it has just made.
         (self.is_console, self.reads) = (true, ReadFrom::Leader);
+        self.client.flags.note_cluster_support();
         self.client.set_names(|names| names.name = "console".to_owned());
         if let Some((login, database)) = login {
             self.log_in(login);
@@ -226,6 +227,7 @@ impl Session {
     /// requests.
     pub fn serve_node(&mut self, login: Option<Login>, protocol: Protocol, database: Database) {
         self.sender = if login.is_some() { Sender::ForwardingNode } else { Sender::Node };
+        self.client.flags.note_forwarded();
         if let Some(login) = login {
             self.log_in(login);
         }
@@ -308,6 +310,20 @@ impl Session {
     pub fn take_watched(&mut self) -> (WatchedKeys, WatchFlag) {
         self.client.watched.store(0, Ordering::Relaxed);
         (std::mem::take(&mut self.watched), std::mem::take(&mut self.watch_flag))
+    }
+
+    /// Continues a watch that was [taken](Session::take_watched) from an earlier session.
+    pub fn resume_watch(&mut self, (watched, flag): (WatchedKeys, WatchFlag)) {
+        self.watched = watched.unparked();
+        self.watch_flag = flag;
+    }
+
+    /// Records that another node watches `keys`, which are not empty.
+    pub fn watch_remotely(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
+        // This node sees no writes to them, so the transaction must not run here.
+        self.watch_flag.raise();
+        self.client.watched.fetch_add(keys.len(), Ordering::Relaxed);
+        self.watched.insert_remote(self.database, keys, queue_id)
     }
 
     pub fn log_in(&mut self, login: Login) {

@@ -1,13 +1,16 @@
 //! What the data knows of the client that has sent a command.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth_acl::Login;
+use aryavarth_settings::Routing;
 use aryavarth_write_path::ClientId;
 
+use crate::Data;
 use crate::fieldsets::Fieldsets;
+use crate::scope::Scope;
 
 /// The part of a session that a command of a data type may use.
 pub struct Caller<'c> {
@@ -28,6 +31,45 @@ pub struct ClientFlags {
     pub no_touch: AtomicBool,
     /// Whether the connection is closed, or must be.
     pub killed: AtomicBool,
+    /// Whether it has sent a command that only clients of Redis Cluster send.
+    knows_cluster: AtomicBool,
+    /// Whether another node forwards its requests.
+    is_forwarded: AtomicBool,
+    /// The shards that another node has asked for, as a part of the whole cluster.
+    part: OnceLock<Box<Scope>>,
+}
+
+impl ClientFlags {
+    /// From now on, commands about all keys cover only the shards of this node.
+    pub fn note_cluster_support(&self) {
+        self.knows_cluster.store(true, Ordering::Relaxed);
+    }
+
+    pub fn forget_cluster_support(&self) {
+        self.knows_cluster.store(false, Ordering::Relaxed);
+    }
+
+    pub fn note_forwarded(&self) {
+        self.is_forwarded.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client takes a sharded cluster for a single server.
+    pub fn expects_all_shards(&self, data: &Data) -> bool {
+        data.is_sharded()
+            && !self.knows_cluster.load(Ordering::Relaxed)
+            && (data.config.hot().routing() == Routing::Forward
+                || self.is_forwarded.load(Ordering::Relaxed))
+    }
+
+    /// Limits commands about all keys to `scope`, for the life of the connection.
+    pub fn limit_to(&self, scope: Scope) {
+        self.part.get_or_init(|| Box::new(scope));
+    }
+
+    /// The scope of [`limit_to`](ClientFlags::limit_to).
+    pub fn part(&self) -> Option<&Scope> {
+        self.part.get().map(Box::as_ref)
+    }
 }
 
 /// Who sends the requests of a session.

@@ -6,6 +6,7 @@
 //!  cluster                           keys of the shards that this node leads
 //!  cluster, READONLY MAXSTALENESS    keys of all shards that this node has a replica of
 //!  replicated server, READONLY       the same
+//!  asked by a node that forwards     keys of the shards that it names
 //! ```
 //!
 //! A client that asks all nodes therefore sees each key once. Keys that the server stores for
@@ -18,6 +19,12 @@ use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::ReadFrom;
+use crate::error::CommandError;
+
+/// The error for a client that would take the keys of one node for all.
+pub const NEEDS_ALL_SHARDS: CommandError = CommandError::text(
+    "ERR this command covers all shards, and a transaction or a script only one: send it by itself",
+);
 
 /// A set of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +60,10 @@ impl Scope {
             ReadFrom::Replicas { max_staleness: None } if data.is_sharded() => Scope::led(data),
             ReadFrom::Local | ReadFrom::Replicas { .. } => Scope::held(data),
         }
+    }
+
+    pub fn of_shards(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> Scope {
+        Scope::Shards(Shards::of(map, choose))
     }
 
     /// The keys that this node may write: those of the shards it leads.

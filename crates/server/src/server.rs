@@ -49,6 +49,7 @@ use crate::jobs::Jobs;
 use crate::loading::Loading;
 use crate::proxy::relay::Relay;
 use crate::proxy::replicated::Replicated;
+use crate::proxy::watch::ParkedWatches;
 use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::Replica;
 use crate::rdb_files::state::Checkpoints;
@@ -85,6 +86,7 @@ pub struct Server {
     pub notifier: Arc<Notifier>,
     /// Sends messages to other nodes.
     pub(crate) relay: Arc<Relay>,
+    pub(crate) parked_watches: ParkedWatches,
     /// Threads for long work.
     pub jobs: Jobs,
     pub scripting: Scripting,

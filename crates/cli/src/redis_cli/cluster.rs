@@ -13,7 +13,7 @@ use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Dialect, Effect, Endpoint};
+use crate::remote::{Dialect, Effect, Endpoint, Link};
 use crate::repl::Form;
 
 const SLOTS: usize = 16_384;
@@ -154,9 +154,7 @@ fn call<'a>(
     let shown: Vec<_> = command.iter().map(|word| String::from_utf8_lossy(word)).collect();
     output.line(&format!(">>> Calling {}", shown.join(" ")))?;
     for node in nodes {
-        let reply = endpoint
-            .at(&node.place)
-            .connect()?
+        let reply = connect_to_one(endpoint, node)?
             .try_ask(&command.iter().collect::<Command>(), Effect::Reads)?;
         let reply = Form::Formatted.show(&reply, command, Dialect::RedisCli);
         output.bytes(format!("{}: ", node.name()).as_bytes())?;
@@ -165,11 +163,18 @@ fn call<'a>(
     Ok(())
 }
 
+/// Connects as a cluster client, so that a node that forwards answers only for its own keys.
+fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<Link> {
+    let mut link = endpoint.at(&node.place).connect()?;
+    link.try_ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
+    Ok(link)
+}
+
 /// Prints the leaders with their keys, and returns the number of keys.
 fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
     let (mut keys, mut leaders) = (0, 0);
     for node in nodes.iter().filter(|node| !node.is_replica) {
-        let mut link = endpoint.at(&node.place).connect()?;
+        let mut link = connect_to_one(endpoint, node)?;
         let count = match link.try_ask(&cmd("DBSIZE"), Effect::Reads)? {
             Value::Integer(count) => count,
             _ => 0,

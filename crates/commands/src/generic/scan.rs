@@ -12,7 +12,7 @@
 use aryavarth::ScanPosition;
 use aryavarth_acl::spec::arg;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_data::handles::all_keys::{self, OnCorruption, Scan, Types};
+use aryavarth_data::handles::all_keys::{self, OnCorruption, POSITION_BITS, Scan, Types};
 use aryavarth_data::scope::Scope;
 use aryavarth_data::{Context, ReadFrom};
 use aryavarth_resp::{Args, Reply};
@@ -52,9 +52,6 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// The default of `COUNT`, as in Redis.
 const DEFAULT_COUNT: usize = 10;
 
-/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
-/// into a double, as in JavaScript and Lua.
-const POSITION_BITS: u32 = 36;
 const MARKS: u64 = u16::MAX as u64;
 
 const CURSOR_OF_OTHER_NODE: CommandError =
@@ -70,7 +67,7 @@ fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
 fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope();
+    let scope = cx.scope()?;
     let mark = mark(cx, &scope);
     let asked = parse(args, position(cx, parse_cursor(&args[1])?, mark)?, mark << POSITION_BITS)?;
     all_keys::show_page(cx, scope, asked, reply)
@@ -78,6 +75,10 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// The part of a cursor that names this node or its shards; 0 on a single server.
 fn mark(cx: &Context<'_, '_>, scope: &Scope) -> u64 {
+    if cx.caller.flags.part().is_some() {
+        // The node that asks adds its own mark.
+        return 0;
+    }
     let named = cx.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
     named.map_or(0, |number| number % MARKS + 1)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 use aryavarth_acl::Login;
+use aryavarth_data::scope::Scope;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::{Database, NodeId};
 use aryavarth_write_path::{BatchId, QueueId};
@@ -15,6 +16,17 @@ use super::socket::Socket;
 use super::tunnel::Tunnel;
 use crate::clients::{ClientId, Delivery, Origin, UnblockReply};
 use crate::stats::Unfinished;
+
+/// What the session for the requests of another node begins with.
+#[derive(Default)]
+pub struct CallState {
+    /// The keys that a command about all keys covers.
+    pub scope: Option<Box<Scope>>,
+    /// The number of the parked watch that it continues.
+    pub resumed_watch: Option<u64>,
+    /// The number under which its watch is parked in the end.
+    pub parking: Option<u64>,
+}
 
 pub enum Message {
     /// Serve this connection.
@@ -29,6 +41,7 @@ pub enum Message {
         login: Option<Login>,
         protocol: Protocol,
         database: Database,
+        state: CallState,
     },
     /// Serve a connection that a follower passes on, whose session has this state.
     Tunnel(Tunnel, Vec<u8>),

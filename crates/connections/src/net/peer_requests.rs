@@ -43,6 +43,12 @@ impl PeerRequests {
         (PeerRequests { requests, read: 0, replies: Vec::new(), answer: Some(answer) }, replies)
     }
 
+    /// Answers with this error instead of running the requests.
+    pub fn refuse(mut self, error: &[u8]) {
+        self.replies = error.to_vec();
+        self.finish(false);
+    }
+
     /// Reads requests. Returns 0 at the end.
     pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
         let rest = &self.requests[self.read..];

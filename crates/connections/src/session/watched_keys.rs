@@ -1,10 +1,13 @@
 //! The keys that a connection watches between `WATCH` and `EXEC`.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use aryavarth::UnixMillis;
-use aryavarth_topology::Database;
+use aryavarth_resp::Args;
+use aryavarth_topology::{Database, NodeId};
 use aryavarth_write_path::QueueId;
+use parking_lot::Mutex;
 
 /// Memory of a watched key in addition to its bytes: its entry here, and its entry in the write path.
 const OVERHEAD: usize = 160;
@@ -18,15 +21,72 @@ pub struct Watched {
     pub expires_at: Option<UnixMillis>,
 }
 
+/// Names a watch that another node keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticket {
+    pub node: NodeId,
+    pub number: u64,
+}
+
+/// The ticket of a client, shared with the task that forwards its `WATCH`. Empty if the watch is lost.
+#[derive(Clone, Debug, Default)]
+pub struct RemoteWatch(Arc<Mutex<Option<Ticket>>>);
+
+impl RemoteWatch {
+    pub fn set(&self, ticket: Ticket) {
+        *self.0.lock() = Some(ticket);
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct WatchedKeys {
     by_key: HashMap<(Database, Box<[u8]>), Watched>,
     memory: usize,
     /// When the first of their values expires.
     first_end: Option<UnixMillis>,
+    /// Set if another node watches keys for this client.
+    remote: Option<RemoteWatch>,
+    /// The number under which the watch outlives its session, which serves another node.
+    parking: Option<u64>,
 }
 
 impl WatchedKeys {
+    /// Records that another node watches `keys`. Keeps only the first one, which names their shard.
+    pub(super) fn insert_remote(
+        &mut self,
+        database: Database,
+        keys: Args<'_>,
+        queue_id: QueueId,
+    ) -> RemoteWatch {
+        if !self.contains(database, &keys[0]) {
+            self.insert(database, &keys[0], Watched { queue_id, expires_at: None });
+        }
+        self.memory += keys.from(1).bytes() + (keys.len() - 1) * OVERHEAD;
+        self.remote.get_or_insert_default().clone()
+    }
+
+    #[inline]
+    pub fn is_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    /// The caller must use the ticket or release it.
+    pub fn take_ticket(&self) -> Option<Ticket> {
+        self.remote.as_ref()?.0.lock().take()
+    }
+
+    pub fn park_as(&mut self, number: u64) {
+        self.parking = Some(number);
+    }
+
+    pub fn parking(&self) -> Option<u64> {
+        self.parking
+    }
+
+    pub(super) fn unparked(self) -> WatchedKeys {
+        WatchedKeys { parking: None, ..self }
+    }
+
     /// Adds a key that is not among them.
     pub fn insert(&mut self, database: Database, key: &[u8], watched: Watched) {
         self.memory += key.len() + OVERHEAD;

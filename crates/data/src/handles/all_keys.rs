@@ -15,11 +15,13 @@ use crate::Data;
 use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 use aryavarth_resp::Reply;
 
-pub use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
+pub use self::count::{
+    KeyCounts, key_counts, record_counts, samples_deadlines, show_count, show_key_counts,
+};
 pub use self::random::show_random;
 pub use self::remove::{remove_all, remove_in_transaction, remove_led};
 pub use self::rewrite::{Led, all_shards};
-pub use self::scan::{Matches, OnCorruption, Scan, Types, show_matching, show_page};
+pub use self::scan::{Matches, OnCorruption, POSITION_BITS, Scan, Types, show_matching, show_page};
 pub use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::ClientFlags;
 use crate::Context;

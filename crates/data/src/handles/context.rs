@@ -45,7 +45,7 @@ use crate::Caller;
 use crate::error::{CommandError, CommandResult};
 use crate::eviction::Kept;
 use crate::handles::access::{Source, is_hidden};
-use crate::scope::Scope;
+use crate::scope::{NEEDS_ALL_SHARDS, Scope};
 
 /// Minimum size of a value that another thread processes, in bytes.
 pub(crate) const LARGE: usize = 4 << 20;
@@ -262,8 +262,18 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// The keys that a command about all keys covers.
-    pub fn scope(&self) -> Scope {
-        Scope::of(self.data(), *self.caller.reads)
+    ///
+    /// # Errors
+    /// In a transaction or a script of a client that expects the keys of all shards.
+    pub fn scope(&self) -> Result<Scope, CommandError> {
+        let flags = self.caller.flags;
+        if self.mode == Mode::Transaction
+            && !self.caller.sender.is_trusted()
+            && flags.expects_all_shards(self.data())
+        {
+            return Err(NEEDS_ALL_SHARDS);
+        }
+        Ok(flags.part().cloned().unwrap_or_else(|| Scope::of(self.data(), *self.caller.reads)))
     }
 
     /// What the eviction policy records of the uses of keys.

@@ -298,6 +298,7 @@ fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     session.staging = None;
     session.client.set_names(|names| names.name.clear());
     session.client.no_evict.store(false, Ordering::Relaxed);
+    session.client.flags.forget_cluster_support();
     session.client.flags.no_touch.store(false, Ordering::Relaxed);
     reply.set_protocol(Protocol::Two);
     reply.simple("RESET");

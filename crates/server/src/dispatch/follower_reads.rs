@@ -16,6 +16,8 @@ impl RoutedRequest<'_, '_> {
             // The cursor is valid only on its node, and the next call may reach another one.
             && (self.session.reads != ReadFrom::Local || self.spec.full_name != "scan")
             && self.session.transaction.is_none()
+            // The replica may lack a write from before the `WATCH`.
+            && !self.session.watched.is_remote()
             && !self.spec.waits_for_keys()
             && self.spec.flags.contains(Flags::READONLY)
     }

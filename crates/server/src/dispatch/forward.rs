@@ -4,6 +4,8 @@
 //!  keys of one shard     ─▶ the whole command to its leader, for HIMPORT SET with its fieldset
 //!  MULTI … EXEC          ─▶ the whole transaction, at once
 //!  MGET DEL UNLINK EXISTS TOUCH of several shards ─▶ a part to each; the answers are put together
+//!  WATCH                 ─▶ its leader, which keeps the watch until EXEC
+//!  KEYS SCAN DBSIZE FLUSHALL … ─▶ the leaders of all shards
 //!  anything else of several shards ─▶ refused: it could not be one step
 //! ```
 
@@ -15,19 +17,28 @@ use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Slots;
 use aryavarth_connections::clients::Client;
-use aryavarth_resp::{Args, Command as Words};
+use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot};
+use aryavarth_write_path::QueueId;
 
 use super::evaluate::{Flow, Wait};
 use super::route::RoutedRequest;
 use crate::command::Registered;
+use crate::proxy::keyspace::{KeyspaceCommand, KeyspaceRequest};
 use crate::proxy::scatter::{Joining, Part, gather};
+use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched};
 use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
 use crate::run::timing::kind_of;
 use crate::scripting::Scripting;
 
 /// Interval between checks whether a client has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How a command reaches several shards.
+pub(crate) enum Fanout {
+    Keys(Vec<Part>),
+    AllShards(KeyspaceCommand),
+}
 
 /// Follows the command's tips for clients of a cluster. `None` if the command cannot be split.
 fn joining(spec: &Registered) -> Option<Joining> {
@@ -77,25 +88,63 @@ impl RoutedRequest<'_, '_> {
             return self.forward_waiting(shard, forwarded);
         }
         self.session.forwarded = self.turn.awaited(self.session, kind);
-        self.reply_later(forward(Arc::clone(self.server), shard, forwarded))
+        let server = Arc::clone(self.server);
+        match self.spec.special {
+            Special::Watch => {
+                let earlier = match self.session.watched.take_ticket() {
+                    Some(ticket) => EarlierWatch::Parked(ticket),
+                    None if self.session.watched.is_empty() => EarlierWatch::Nothing,
+                    None => EarlierWatch::Lost,
+                };
+                let remote = self.session.watch_remotely(self.args.from(1), QueueId::of(shard));
+                self.reply_later(forward_watch(server, shard, forwarded, (earlier, remote)))
+            }
+            Special::Exec if !self.session.watched.is_empty() => {
+                let ticket = self.session.watched.take_ticket();
+                let watched = self.session.take_watched();
+                let access = &mut self.turn.access;
+                access.reader.interrupted(|| server.unwatch(&mut access.guard, watched));
+                self.reply_later(forward_watched(server, shard, forwarded, ticket))
+            }
+            _ => self.reply_later(forward(server, shard, forwarded)),
+        }
     }
 
     /// Forwards a command that may wait until one of its keys is written, or until its client
     /// leaves.
     fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> Flow {
+        self.reply_unless_left(forward_waiting(Arc::clone(self.server), shard, forwarded));
+        Flow::Blocked(Wait::Leader)
+    }
+
+    fn reply_unless_left(&self, answer: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
         let client = Arc::clone(&self.session.client);
-        let answer = forward_waiting(Arc::clone(self.server), shard, forwarded);
         self.reply_later(async move {
             tokio::select! {
                 reply = answer => reply,
                 () = has_left(&client) => Vec::new(),
             }
-        });
-        Flow::Blocked(Wait::Leader)
+        })
+    }
+
+    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> Flow {
+        let forwarded = self.of_client(&self.args.iter().collect());
+        let words = OwnedRequest::copy(self.args);
+        let answer = KeyspaceRequest::run(Arc::clone(self.server), command, words, forwarded);
+        self.session.forwarded = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        match command {
+            // It must not end half done.
+            KeyspaceCommand::Flush => self.reply_later(answer),
+            _ => self.reply_unless_left(answer),
+        }
     }
 
     /// Sends each part of a command to the leader of its shard, and combines the replies.
-    pub(crate) fn scatter(&mut self, parts: Vec<Part>) -> Flow {
+    pub(crate) fn scatter(&mut self, fanout: Fanout) -> Flow {
+        let parts = match fanout {
+            Fanout::Keys(parts) => parts,
+            Fanout::AllShards(command) => return self.ask_all_shards(command),
+        };
         let keys: Vec<usize> = self.spec.keys(&self.args).collect();
         let request = |part: Part| {
             let own = part.places.iter().filter_map(|place| self.args.get(keys[*place]));

@@ -16,6 +16,7 @@
 //! | `follower_reads` | reads from a replica that does not lead |
 //! | `confirm` | checks after the evaluation whether this node still leads |
 //! | `forward` | forwards commands, split by shard if necessary |
+//! | `keyspace` | decides whether a command about all keys covers all shards |
 //! | `waiters` | runs waiting commands again, such as `BLPOP` |
 //! | `node_host` | the server as its node sees it: the trait [`Host`](aryavarth_cluster::Host) |
 
@@ -24,6 +25,7 @@ mod evaluate;
 pub(crate) mod fetch;
 mod follower_reads;
 mod forward;
+mod keyspace;
 mod locked_keys;
 pub(crate) mod node_host;
 mod permit;

@@ -38,6 +38,7 @@ impl Turn<'_> {
     ) -> CommandResult {
         let is_step = || {
             session.sender == Sender::Node && matches!(spec.full_name, "replacedata" | "ft._part")
+                || spec.full_name == "info" && session.client.flags.part().is_some()
         };
         if matches!(session.sender, Sender::ForwardingNode | Sender::Node) && !is_step() {
             check_forwardable(spec)?;

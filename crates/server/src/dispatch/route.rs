@@ -28,7 +28,7 @@ use aryavarth_topology::{NodeId, ShardId, Slot};
 use aryavarth_write_path::{QueueId, Readiness};
 
 use super::evaluate::Wait;
-use super::forward::parts;
+use super::forward::{Fanout, parts};
 use super::replicated::{self, Router};
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
@@ -48,7 +48,7 @@ pub(crate) enum Route {
     /// Forward it to the leader of this shard.
     Forward(ShardId),
     /// Forward its parts to the leaders of several shards.
-    Scatter(Vec<Part>),
+    Scatter(Fanout),
     Refused(CommandError),
 }
 
@@ -114,7 +114,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Ok(KeyLocation::Decided(route)) => route,
             Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(&self.server.data, self.session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
-            Ok(KeyLocation::Shards(parts)) => Route::Scatter(parts),
+            Ok(KeyLocation::Shards(parts)) => Route::Scatter(Fanout::Keys(parts)),
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
                 Route::Here(NeededLeadership::None) => {
@@ -207,7 +207,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             || watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::of(key));
         let mut slots = keys.map(Slot::of);
         let Some(first) = slots.next().or_else(|| watched().next()) else {
-            return Ok(KeyLocation::Nowhere);
+            return Ok(self
+                .route_to_all_shards()
+                .map_or(KeyLocation::Nowhere, KeyLocation::Decided));
         };
         let shard = map.owner_of(first);
         // Watched keys may have other slots, but writes to them must be in the same log.
@@ -233,13 +235,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             _ => self.session.transaction.is_none() && self.spec.is_about_all_keys,
         };
         is_about_all
+            // The node that asks for a part checks its shards.
+            && self.session.client.flags.part().is_none()
             && is_of_leaders
             && (Scope::is_hindered(&self.server.data)
                 || Scope::is_advertised_wrongly(&self.server.data))
     }
 
     /// Whether commands of this session are forwarded.
-    fn forwards(&self) -> bool {
+    pub(super) fn forwards(&self) -> bool {
         (self.server.config.hot().routing() == Routing::Forward || self.session.is_console)
             && self.session.sender == Sender::Client
             && self.server.replicated.is_none()
@@ -324,11 +328,6 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if !self.forwards() || self.spec.subscribes {
             let moved = format!("MOVED {slot} {host}:{port}");
             return Route::Refused(CommandError::Retry(moved.into()));
-        }
-        if self.spec.special == Special::Watch || !self.session.watched.is_empty() {
-            return Route::Refused(CommandError::new(format!(
-                "ERR WATCH is not passed on: connect to the node that leads the key's shard, {host}:{port}"
-            )));
         }
         if self.spec.special == Special::Exec
             && self.session.queued().any(|(it, _)| it.changes_session())

@@ -4,12 +4,18 @@ use std::sync::Arc;
 
 use aryavarth_cluster::retry_later;
 use aryavarth_connections::clients::{Origin, UnblockReply};
+use aryavarth_connections::net::handle::CallState;
 use aryavarth_connections::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::watched_keys::Ticket;
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
+use super::keyspace::shards::leadership;
 use super::peer_replies;
-use super::requests::{RECALL, Received, decode};
+use super::requests::{Condition, RECALL, Received, decode};
+use super::watch::{self, ParkedWatch, ParkedWatches};
 use crate::server::Server;
 
 /// Executes requests that another node forwarded, on the least busy worker. Returns nothing if that
@@ -24,7 +30,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
         return Bytes::new();
     }
     let Some(received) = decode(body) else { return Bytes::new() };
-    let Received { protocol, database, user, requests } = received;
+    let Received { protocol, database, user, condition, requests } = received;
     let selected = if user.is_none() { database.unstaged() } else { database };
     if server.data.databases.find(i64::from(selected.0)).is_none() {
         return Bytes::from_static(
@@ -38,13 +44,82 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
             None => return unknown_user(user),
         },
     };
-    let (peer_requests, replies) = PeerRequests::new(requests.to_vec());
-    let Some(worker) = WorkerHandle::least_busy(server.workers.all()) else {
-        return response(PeerReplies::unread());
+    let run = |state| {
+        let (requests, replies) = PeerRequests::new(requests.to_vec());
+        // Without a worker, the dropped requests answer that they are unread.
+        if let Some(worker) = WorkerHandle::least_busy(server.workers.all()) {
+            worker.send(Message::PeerRequests { requests, from, login, protocol, database, state });
+        }
+        replies
     };
-    worker.send(Message::PeerRequests { requests: peer_requests, from, login, protocol, database });
-    let response = replies.await.map(response);
+    let response = run_under(server, condition, run).await;
     peer_replies::count(&server.data.memory, response.unwrap_or_default())
+}
+
+/// Runs requests if their condition holds. `None` if they were interrupted.
+async fn run_under(
+    server: &Server,
+    condition: Option<Condition>,
+    run: impl FnOnce(CallState) -> oneshot::Receiver<PeerReplies>,
+) -> Option<Bytes> {
+    let plain = CallState::default();
+    let replies = match condition {
+        None => run(plain).await.ok()?,
+        Some(Condition::Unchanged(number)) => {
+            run(CallState { resumed_watch: Some(number), ..plain }).await.ok()?
+        }
+        Some(Condition::Watches(resumed_watch)) => {
+            let node = server.cluster.as_deref()?.member()?.id();
+            let number = server.parked_watches.issue();
+            let replies =
+                run(CallState { resumed_watch, parking: Some(number), ..plain }).await.ok()?;
+            if replies.bytes == watch::OK {
+                return Some(watch::ticket_reply(Ticket { node, number }).into());
+            }
+            drop(server.parked_watches.take(number));
+            replies
+        }
+        Some(Condition::Leads(shards)) => {
+            let cluster = server.cluster.as_deref()?;
+            let not_led = || Some(retry_later("this node does not lead all these shards"));
+            let Some((scope, terms)) = leadership(cluster, &shards) else { return not_led() };
+            let replies = run(CallState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
+            if leadership(cluster, &shards).is_none_or(|(_, now)| now != terms) {
+                return not_led();
+            }
+            replies
+        }
+    };
+    Some(response(replies))
+}
+
+/// The state of a call, with the watch that it continues.
+pub(crate) struct AcceptedCall {
+    state: CallState,
+    watch: Option<ParkedWatch>,
+}
+
+impl AcceptedCall {
+    /// `None` if that watch is lost.
+    pub fn of(parked: &ParkedWatches, state: CallState) -> Option<AcceptedCall> {
+        let watch = match state.resumed_watch {
+            Some(number) => Some(parked.take(number)?),
+            None => None,
+        };
+        Some(AcceptedCall { state, watch })
+    }
+
+    pub fn prepare(self, session: &mut Session) {
+        if let Some(scope) = self.state.scope {
+            session.client.flags.limit_to(*scope);
+        }
+        if let Some(watch) = self.watch {
+            watch.resume(session);
+        }
+        if let Some(number) = self.state.parking {
+            session.watched.park_as(number);
+        }
+    }
 }
 
 /// The response to the node that has forwarded the requests.

@@ -26,11 +26,11 @@ use super::requests::{ForwardedRequests, Harm, RECALL, encode};
 use crate::server::Server;
 
 /// How long to look for a leader.
-const LEADER_TIMEOUT: Timeout = Timeout::from_secs(3);
+pub(super) const LEADER_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// How long the leader may take to answer.
-const ANSWER_TIMEOUT: Timeout = Timeout::from_secs(10);
+pub(super) const ANSWER_TIMEOUT: Timeout = Timeout::from_secs(10);
 /// Delay before the next attempt.
-const RETRY_DELAY: Duration = Duration::from_millis(10);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Forwards requests to the leader. Returns its replies, or an error that says what is known.
 pub(crate) async fn forward(
@@ -130,7 +130,7 @@ const UNANSWERED: &[u8] =
                             before doing it again\r\n";
 
 /// The answer of a leader.
-enum Answer {
+pub(super) enum Answer {
     Replies(Bytes),
     /// The requests had no effect, for this reason: another node leads the shard, or none for now.
     /// Only the leader knows that. The text of a reply does not say it, as a script can return any
@@ -142,7 +142,7 @@ enum Answer {
     NotReached,
 }
 
-async fn ask(
+pub(super) async fn ask(
     server: &Arc<Server>,
     member: &Arc<Member>,
     leader: NodeId,

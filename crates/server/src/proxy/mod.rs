@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!  a command ─┬────────────┐
+//!             ├▶ keyspace ─┤
+//!             ├▶ watch ────┤
 //!             └▶ scatter ──┼─▶ client ═ one call ═▶ answer ─────────┐
 //!  a source ───▶ replay ───┤   finds the leader, retries            ├─▶ a connection of a worker
 //!  PUBLISH ────▶ relay ────┘                                        │
@@ -13,6 +15,7 @@
 
 mod answer;
 mod client;
+pub(crate) mod keyspace;
 mod peer_replies;
 pub(crate) mod relay;
 pub(crate) mod replay;
@@ -20,7 +23,8 @@ pub(crate) mod replicated;
 mod replies;
 mod requests;
 pub(crate) mod scatter;
+pub(crate) mod watch;
 
-pub(crate) use self::answer::answer_peer_requests;
+pub(crate) use self::answer::{AcceptedCall, answer_peer_requests};
 pub(crate) use self::client::{forward, forward_waiting, read_at_node, recall_waiting};
 pub(crate) use self::requests::{ForwardedRequests, Harm};

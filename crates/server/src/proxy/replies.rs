@@ -25,7 +25,7 @@ pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u
 }
 
 /// What follows the first line; `None` if that has no end.
-fn after_line(bytes: &[u8]) -> Option<&[u8]> {
+pub(super) fn after_line(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     Some(&bytes[end + 1..])
 }

@@ -114,6 +114,7 @@ pub(crate) fn build(
         stats,
         notifier,
         relay: Arc::default(),
+        parked_watches: Default::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
         search,

@@ -9,6 +9,7 @@ use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_write_path::{QueueGuard, WatchFlag};
 
 use super::Server;
+use crate::proxy::watch;
 
 /// Number of keys, subscriptions or commands that a worker removes itself.
 const AT_ONCE: usize = 500;
@@ -42,6 +43,9 @@ impl Server {
         guard: &mut QueueGuard<'_>,
         (watched, flag): (WatchedKeys, WatchFlag),
     ) {
+        if let Some(ticket) = watched.take_ticket() {
+            watch::release(self, ticket);
+        }
         if watched.len() <= AT_ONCE {
             for (_, key, Watched { queue_id, .. }) in watched.iter() {
                 guard.lock(queue_id).unwatch(key, &flag);

@@ -74,6 +74,7 @@ impl Connections {
                 self.end(token, reason);
             }
         }
+        self.server.parked_watches.expire(now);
         // The limit may have been lowered.
         self.evict();
     }

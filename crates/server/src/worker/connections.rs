@@ -19,6 +19,7 @@ use super::connection::{BlockedOn, Connection};
 use super::deliver::release_messages;
 use super::ready::Ready;
 use super::requests::pause_above;
+use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
 
 /// Bytes of unsent messages above which a connection does not wait for the end of the round.
@@ -173,6 +174,7 @@ impl Connections {
         let finished = connection.is_finished()
             && !(self.server.cluster.is_some() && connection.must_linger());
         if finished {
+            ParkedWatches::park(&self.server, &mut connection.session);
             connection.socket.finish(connection.output.may_retry());
         }
         if finished || (connection.ended && connection.blocked_on != BlockedOn::Job) {

@@ -13,6 +13,7 @@ use aryavarth_resp::{Reply, is_one_reply};
 
 use super::deliver::release_messages;
 use super::{STEP, Worker};
+use crate::proxy::{AcceptedCall, watch};
 
 impl Worker {
     /// Handles messages for about a [`STEP`].
@@ -27,11 +28,16 @@ impl Worker {
                         connections.slab[token].session.serve_console(login);
                     }
                 }
-                Message::PeerRequests { requests, from, login, protocol, database } => {
+                Message::PeerRequests { requests, from, login, protocol, database, state } => {
+                    let Some(call) = AcceptedCall::of(&self.server.parked_watches, state) else {
+                        requests.refuse(watch::LOST);
+                        continue;
+                    };
                     connections.handle.connections().fetch_add(1, Ordering::Relaxed);
                     let socket = Socket::PeerRequests(Box::new(requests));
                     if let Some(token) = connections.adopt(None, socket, Origin::Node(from)) {
                         connections.slab[token].session.serve_node(login, protocol, database);
+                        call.prepare(&mut connections.slab[token].session);
                     }
                 }
                 Message::Tunnel(tunnel, session) => connections.adopt_tunnel(tunnel, &session),

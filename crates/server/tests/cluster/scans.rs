@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
 
+use crate::replicated::{ask, connect, expect};
+
 const KEYS: usize = 60;
 
 fn filled() -> TestCluster {
@@ -71,4 +73,64 @@ fn an_export_during_handovers_has_all_keys_or_fails() {
         }
     });
     assert!(complete > 0, "no export has succeeded");
+}
+
+/// Two nodes lead a shard each, and the connection goes to the third, which forwards.
+fn forwarding() -> (TestCluster, Connection) {
+    let cluster = filled();
+    transfer(&cluster, "1", 0);
+    transfer(&cluster, "2", 1);
+    let mut plain = connect(&cluster, 2);
+    expect(&mut plain, &[("CONFIG SET routing forward", "OK")]);
+    eventually("all keys count", || ask(&mut plain, "DBSIZE") == KEYS.to_string());
+    (cluster, plain)
+}
+
+#[test]
+fn a_plain_client_gets_all_keys_or_an_error() {
+    let (mut cluster, mut plain) = forwarding();
+    assert_eq!(ask(&mut plain, "KEYS *").matches("key:").count(), KEYS);
+    assert!(ask(&mut plain, "RANDOMKEY").starts_with("key:"));
+    let counts =
+        "# Keyspace\r\ndb0:keys=60,expires=0,avg_ttl=0\r\ndb1:keys=2,expires=0,avg_ttl=0\r\n";
+    expect(&mut plain, &[("KEYS key:7", "[key:7]"), ("SCAN 0 COUNT 0", "ERR syntax error")]);
+    expect(&mut plain, &[("SELECT 1", "OK"), ("SET a 1", "OK"), ("SET b 1", "OK")]);
+    expect(&mut plain, &[("INFO keyspace", counts), ("FLUSHDB", "OK"), ("RANDOMKEY", "nil")]);
+    for line in ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "INFO keyspace", "FLUSHALL"] {
+        for keys in ["0", "1 a"] {
+            let said =
+                ask(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) {keys} {line}"));
+            assert!(said.starts_with("ERR") && said.contains("shard"), "{line}: {said}");
+        }
+        expect(&mut plain, &[("MULTI", "OK")]);
+        assert!(ask(&mut plain, line).contains("send it by itself"), "{line}");
+        assert!(ask(&mut plain, "EXEC").starts_with("EXECABORT"));
+    }
+    // A cluster client gets the keys of this node.
+    expect(&mut plain, &[("SELECT 0", "OK")]);
+    ask(&mut plain, "CLUSTER SLOTS");
+    expect(
+        &mut plain,
+        &[("DBSIZE", "0"), ("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "60")],
+    );
+    expect(&mut connect(&cluster, 0), &[("CONFIG SET routing forward", "OK")]);
+    assert_eq!(cluster.command(2, &["count"]).output().unwrap().stdout, b"60\n");
+    expect(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
+    (0..2).for_each(|node| cluster.kill(node));
+    assert!(ask(&mut plain, "FLUSHALL").starts_with("CLUSTERDOWN"));
+}
+
+#[test]
+fn a_scan_of_a_plain_client_has_all_keys_although_leaders_change() {
+    let (cluster, mut plain) = forwarding();
+    for moves in [&[][..], &[("1", 1), ("2", 0)]] {
+        let mut keys = BTreeSet::new();
+        let mut cursor = page(&mut plain, "0", &mut keys).unwrap();
+        moves.iter().for_each(|(shard, node)| transfer(&cluster, shard, *node));
+        while cursor != "0" {
+            assert!(cursor.parse::<u64>().unwrap() < 1 << f64::MANTISSA_DIGITS);
+            cursor = page(&mut connect(&cluster, 2), &cursor, &mut keys).unwrap();
+        }
+        assert_eq!(keys.len(), KEYS);
+    }
 }

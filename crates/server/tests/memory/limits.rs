@@ -164,7 +164,9 @@ fn requests_of_nodes_count_and_are_not_evicted() {
     let mut bystander = host.client();
     bystander.run(&[]);
     let peaks = allocator::measure(host.server(), || {
-        let message = Message::PeerRequests { requests, from, login: None, protocol, database };
+        let state = Default::default();
+        let message =
+            Message::PeerRequests { requests, from, login: None, protocol, database, state };
         host.server().workers.all()[0].send(message);
         assert_eq!(replies.blocking_recv().unwrap().bytes, b"+OK\r\n");
     });

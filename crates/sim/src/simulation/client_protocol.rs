@@ -408,11 +408,6 @@ pub fn refusal(text: &str) -> Refused {
         "TRYAGAIN" | "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "MISCONF" | "OOM" | "READONLY"
         | "IOERR" => Refused::NotNow,
         "UNKNOWN" => Refused::Unknown,
-        // Of a node that passes requests on: it does not this one, and names who leads.
-        "ERR" if text.contains(" is not passed on: ") => {
-            let named = text.rsplit(' ').next().and_then(machine_at);
-            named.map_or(Refused::NotNow, Refused::Elsewhere)
-        }
         _ => Refused::Wrong(text.to_owned()),
     }
 }

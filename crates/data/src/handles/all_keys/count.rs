@@ -17,7 +17,7 @@ use crate::scope::Scope;
 
 /// Replies with the number of keys. Expired keys count until the store has removed them, about 100 ms later.
 pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope();
+    let scope = cx.scope()?;
     if scope != Scope::All {
         return count_shards(cx, scope, reply);
     }
@@ -110,6 +110,41 @@ pub fn key_counts(data: &Data) -> Vec<KeyCounts> {
         })
     });
     counts.collect()
+}
+
+/// Replies with what `show` makes of the exact counts in the command's scope. Scans all keys.
+pub fn show_key_counts(
+    cx: &mut Context<'_, '_>,
+    reply: &mut Reply<'_>,
+    show: fn(Vec<KeyCounts>, &mut Reply<'_>),
+) -> CommandResult {
+    let scope = cx.scope()?;
+    let view = View::of(cx);
+    let mut asker = Asker::of(cx);
+    offload(cx, reply, move |data, reply| {
+        view.await_commit(data)?;
+        let now = data.store.now();
+        let mut all = Vec::new();
+        for (database, _) in record_counts(data) {
+            asker.keyspace = data.databases.keyspace(database).clone();
+            let mut counts = KeyCounts { database, keys: 0, expiring: 0, average_ttl: 0 };
+            let mut time = 0;
+            each_entry(data, &asker, |entry| {
+                if scope.has(entry.key) {
+                    counts.keys += 1;
+                    counts.expiring += u64::from(entry.expires_at.is_some());
+                    time += u128::from(entry.expires_at.map_or(0, |at| at.0.saturating_sub(now.0)));
+                }
+                ControlFlow::Continue(())
+            })?;
+            counts.average_ttl =
+                u128::checked_div(time, counts.expiring.into()).unwrap_or(0) as u64;
+            all.push(counts);
+        }
+        all.retain(|counts| counts.keys > 0);
+        show(all, reply);
+        Ok(())
+    })
 }
 
 /// Whether [`key_counts`] samples keys for their deadlines, which may wait for the disk.

@@ -20,7 +20,7 @@ const TRIES: usize = 100;
 /// Replies with a random key; with null only if there is no key. Uncommitted keys are returned only if there
 /// are no others.
 pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope();
+    let scope = cx.scope()?;
     // A retry would draw another key and miss again, so another thread runs the command.
     if cx.is_spread() || cx.access.attempt.is_running() {
         let (view, asker) = (View::of(cx), Asker::of(cx));

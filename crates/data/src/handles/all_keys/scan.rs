@@ -16,6 +16,9 @@ use crate::handles::context::Mode;
 use crate::handles::uncommitted::View;
 use crate::scope::Scope;
 
+/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
+/// into a double, as in JavaScript and Lua.
+pub const POSITION_BITS: u32 = 36;
 /// The highest `COUNT` that the worker serves itself; above it, a job does.
 const AT_ONCE: usize = 1000;
 /// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
@@ -31,14 +34,14 @@ pub fn show_matching(
     if let Prefix::Exact(key) = glob::prefix(pattern) {
         // One lookup rather than one of every key.
         cx.turn_to(key);
-        let found = cx.scope().has(key) && cx.exists(key)?;
+        let found = cx.scope()?.has(key) && cx.exists(key)?;
         reply.array(usize::from(found));
         if found {
             reply.bulk(key);
         }
         return Ok(());
     }
-    let (view, scope, pattern) = (View::of(cx), cx.scope(), pattern.to_vec());
+    let (view, scope, pattern) = (View::of(cx), cx.scope()?, pattern.to_vec());
     let asker = Asker::of(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;

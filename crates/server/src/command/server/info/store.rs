@@ -229,8 +229,12 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
 
 /// `# Keyspace`
 pub(super) fn keyspace(page: &mut Page, server: &Server) {
+    key_counts(page, all_keys::key_counts(&server.data));
+}
+
+pub(super) fn key_counts(page: &mut Page, counts: Vec<KeyCounts>) {
     page.heading("Keyspace");
-    for KeyCounts { database, keys, expiring, average_ttl } in all_keys::key_counts(&server.data) {
+    for KeyCounts { database, keys, expiring, average_ttl } in counts {
         page.line(
             &format!("db{database}"),
             format_args!("keys={keys},expires={expiring},avg_ttl={average_ttl}"),
