@@ -1,12 +1,12 @@
 //! Checks that a snapshot of this node's store has one shard completely.
 //!
 //! Only the beginning needs the leader: it has everything that was acknowledged. The snapshot
-//! belongs to one moment, so a later change of leaders does not disturb the backup.
+//! belongs to one moment, so later handovers, splits and moves do not disturb the backup.
 
 use std::ops::RangeInclusive;
 
 use aryavarth::KvStore;
-use aryavarth_replication::{Group, Term, split};
+use aryavarth_replication::{Term, split};
 use aryavarth_topology::{Address, NodeId, ShardId, Slot};
 
 use crate::shards::splitting;
@@ -23,20 +23,16 @@ pub enum NoBackup {
     Leaderless(ShardId),
     #[error("the shard was split")]
     Split,
-    #[error("the replica on this node was replaced or removed")]
-    Replaced,
     #[error(transparent)]
     Store(#[from] aryavarth::Error),
 }
 
 /// A shard when its backup began.
+#[derive(Clone)]
 pub struct ShardBackup {
     pub shard: ShardId,
     pub slots: RangeInclusive<u16>,
     pub term: Term,
-    group: Group,
-    /// Snapshots that the replica had received.
-    snapshots: Option<u64>,
 }
 
 impl Clustered {
@@ -44,21 +40,27 @@ impl Clustered {
     pub fn begin_backup(&self, store: &KvStore, slot: Slot) -> Result<ShardBackup, NoBackup> {
         let shard = self.shards.slots().shard_of(slot).ok_or(NoBackup::NoCluster)?;
         let local = self.shards.of(shard);
-        let Some((lease, group)) = local.lease().zip(local.group()) else {
+        let Some(lease) = local.lease() else {
             return Err(match self.leader_elsewhere(shard) {
                 Some(address) => NoBackup::Elsewhere(address),
                 None => NoBackup::Leaderless(shard),
             });
         };
         let slots = self.own_slots(store, shard)?.filter(|slots| slots.contains(&slot.number()));
-        let (slots, snapshots) = (slots.ok_or(NoBackup::Split)?, group.snapshots());
-        Ok(ShardBackup { shard, slots, term: lease.term, group, snapshots })
+        Ok(ShardBackup { shard, slots: slots.ok_or(NoBackup::Split)?, term: lease.term })
     }
 
-    /// Checks that this node has had all keys of the shard since its backup began.
+    /// All shards that this node leads.
+    pub fn begin_backups(&self, store: &KvStore) -> Result<Vec<ShardBackup>, NoBackup> {
+        let map = self.shards.slots().map().ok_or(NoBackup::NoCluster)?;
+        let first_slots = self.shards.led().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
+        first_slots.map(|slot| self.begin_backup(store, slot)).collect()
+    }
+
+    /// Checks that this node has led the shard, with the same slots, since its backup began.
     pub fn check_backup(&self, store: &KvStore, backup: &ShardBackup) -> Result<(), NoBackup> {
-        if backup.snapshots.is_none() || backup.group.snapshots() != backup.snapshots {
-            return Err(NoBackup::Replaced);
+        if self.shards.of(backup.shard).lease().is_none_or(|it| it.term != backup.term) {
+            return Err(NoBackup::Leaderless(backup.shard));
         }
         let is_same = self.own_slots(store, backup.shard)?.as_ref() == Some(&backup.slots);
         if is_same { Ok(()) } else { Err(NoBackup::Split) }

@@ -1,28 +1,54 @@
-//! The state of a connection that reads a shard with `DUMPDATA`. The server's `backup` fills it.
+//! The state of a connection that reads shards with `DUMPDATA`. The server's `backup` fills it.
 
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
 
-use aryavarth_cluster::ShardBackup;
-use aryavarth_topology::{Database, ShardId};
+use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
 /// `None` before the dump has begun and once it has ended.
 pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;
 
+/// Dropping it ends the dump, and releases the writes that it holds.
 pub struct ShardDump {
-    pub shard: ShardId,
-    pub slots: RangeInclusive<u16>,
-    /// The time of day of the snapshot.
-    pub time: u64,
-    /// `None` on a single server.
-    pub replica: Option<ShardBackup>,
-    pub parts: Receiver<io::Result<Next>>,
+    release: Option<Sender<()>>,
+    parts: Receiver<io::Result<Next>>,
+    shards_left: usize,
 }
 
 pub enum Next {
     Commands(Vec<(Database, Vec<u8>)>),
-    End { keys: u64 },
+    /// The end of a shard.
+    End {
+        keys: u64,
+    },
+}
+
+impl ShardDump {
+    pub fn new(shards: usize, release: Sender<()>, parts: Receiver<io::Result<Next>>) -> ShardDump {
+        ShardDump { release: Some(release), parts, shards_left: shards }
+    }
+
+    /// Lets writes continue. If they have done so already, [`next_part`](Self::next_part) fails.
+    pub fn release(&mut self) {
+        if let Some(release) = self.release.take() {
+            let _ = release.send(());
+        }
+    }
+
+    /// Blocks, and returns no commands after `timeout`. After an error, the parts so far are useless.
+    pub fn next_part(&mut self, timeout: Duration) -> io::Result<Next> {
+        let next = match self.parts.recv_timeout(timeout) {
+            Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
+            received => received.map_err(io::Error::other)??,
+        };
+        self.shards_left -= usize::from(matches!(next, Next::End { .. }));
+        Ok(next)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.shards_left == 0
+    }
 }

@@ -1,19 +1,26 @@
-//! The commands that create a shard as of one moment, for a client that pulls them.
+//! The commands that create some shards as of one moment, for a client that pulls them.
 //!
-//! A thread reads one part ahead. So a slow client slows only its own backup.
+//! ```text
+//!  lock all queues ─▶ writes in flight commit ─▶ held, until the client releases ─▶ snapshot ─▶ unlock
+//! ```
+//!
+//! A thread does this, and then reads one part ahead. So a slow client slows only its own backup.
+//!
+//! # Invariant
+//! - No client holds the writes for longer than [`LONGEST_HOLD`], whatever becomes of it.
 
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use aryavarth_cluster::NoBackup;
+use aryavarth::Term;
+use aryavarth_cluster::{NoBackup, ShardBackup};
 use aryavarth_connections::session::dump::{Next, ShardDump};
-use aryavarth_data::Data;
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_values::dump::{ALL_SLOTS, library_commands};
-use aryavarth_write_path::{QueueId, QueueIds};
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -21,7 +28,9 @@ use crate::server::Server;
 /// Bytes after which a part takes no further command.
 const PART: usize = 1 << 20;
 /// Time after which the client gets an empty part, while the keys of other shards are skipped.
-const HEARTBEAT: Duration = Duration::from_millis(500);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
+/// How long writes wait for the client, which waits for the other nodes.
+const LONGEST_HOLD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Stopped {
@@ -39,37 +48,72 @@ impl From<io::Error> for Stopped {
     }
 }
 
-/// Takes a snapshot with all acknowledged writes of the shard that owns `slot`. Blocks.
-pub(crate) fn begin(server: &Server, slot: Slot, basis: Basis) -> Result<ShardDump, Stopped> {
-    let lead = || server.cluster.as_deref().map(|it| it.begin_backup(&server.data.store, slot));
-    let replica = lead().transpose()?;
-    let (shard, slots) =
-        replica.as_ref().map_or((ShardId(1), ALL_SLOTS), |it| (it.shard, it.slots.clone()));
-    let queue = QueueIds::only(QueueId::of(shard));
-    let (dump, time) =
-        Dump::begin_on(server, queue, basis, || super::time_of_store(&server.data.store))?;
-    // Only a leader is sure to apply no entry while its queue is locked.
-    if lead().transpose()?.map(|it| it.term) != replica.as_ref().map(|it| it.term) {
-        return Err(NoBackup::Leaderless(shard).into());
+/// The shard that owns `slot`, or without one, all that this node leads.
+pub(crate) fn shards(server: &Server, slot: Option<Slot>) -> Result<Vec<ShardBackup>, NoBackup> {
+    match (server.cluster.as_deref(), slot) {
+        (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(&server.data.store, slot)?]),
+        (Some(cluster), None) => cluster.begin_backups(&server.data.store),
+        (None, _) => Ok(vec![ShardBackup { shard: ShardId(1), slots: ALL_SLOTS, term: Term(0) }]),
     }
-    // After a power failure, the backup must not have changes that the store has lost.
-    server.data.store.sync().map_err(io::Error::other)?;
-    let ((sender, parts), own) = (sync_channel(1), slots.clone());
-    let thread = std::thread::Builder::new().name("aryavarth-dump".to_owned());
-    thread.spawn(move || sender.send(read(&dump, own, &sender)))?;
-    Ok(ShardDump { shard, slots, time, replica, parts })
 }
 
-/// Blocks. After an error, the parts so far are useless.
-pub(crate) fn next(dump: &ShardDump, data: &Data) -> Result<Next, Stopped> {
-    let next = match dump.parts.recv_timeout(HEARTBEAT) {
-        Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
-        received => received.map_err(io::Error::other)??,
+/// Blocks until all earlier writes are committed, and new ones wait for [`ShardDump::release`]. Also
+/// returns the time of day.
+pub(crate) fn hold(
+    server: &Arc<Server>,
+    shards: Vec<ShardBackup>,
+    basis: Basis,
+) -> io::Result<(ShardDump, u64)> {
+    let (held, time) = channel();
+    let (release, released) = channel();
+    let (sender, parts) = sync_channel(1);
+    let dump = ShardDump::new(shards.len(), release, parts);
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-dump".to_owned()).spawn(move || {
+        let taken = take(&server, &shards, basis, (&held, &released));
+        drop(server);
+        match taken {
+            Ok(dump) => {
+                shards.into_iter().try_for_each(|it| sender.send(read(&dump, it.slots, &sender)))
+            }
+            Err(error) => {
+                // The client waits for one of the two.
+                let _ = held.send(Err(io::Error::other(error.to_string())));
+                sender.send(Err(error))
+            }
+        }
+    })?;
+    Ok((dump, time.recv().map_err(io::Error::other)??))
+}
+
+/// Takes a snapshot of shards that have not changed between `held` and `released`.
+fn take(
+    server: &Server,
+    shards: &[ShardBackup],
+    basis: Basis,
+    (held, released): (&Sender<io::Result<u64>>, &Receiver<()>),
+) -> io::Result<Dump> {
+    let store = &server.data.store;
+    let wait = || {
+        held.send(Ok(super::time_of_store(store))).is_ok()
+            && released.recv_timeout(LONGEST_HOLD).is_ok()
     };
-    if let Some((cluster, replica)) = data.cluster.as_deref().zip(dump.replica.as_ref()) {
-        cluster.check_backup(&data.store, replica)?;
+    let (dump, is_released) =
+        Dump::begin_on(server, server.data.write_queues.queue_ids(), basis, wait)?;
+    if !is_released {
+        return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
-    Ok(next)
+    if let Some(cluster) = &server.cluster {
+        // Only a leader is sure to apply no entry while its queue is locked.
+        shards
+            .iter()
+            .try_for_each(|it| cluster.check_backup(store, it))
+            .map_err(io::Error::other)?;
+    }
+    // After a power failure, the backup must not have changes that the store has lost.
+    store.sync().map_err(io::Error::other)?;
+    tracing::info!(shards = shards.len(), ?basis, "backup of shards started");
+    Ok(dump)
 }
 
 /// Sends all parts, and returns the end.

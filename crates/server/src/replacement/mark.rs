@@ -22,9 +22,6 @@ use crate::loading::{Access, Loading};
 use crate::server::Server;
 use crate::topology_settings;
 
-/// The setting of the topology with the id of the last committed replacement.
-const GENERATION_SETTING: &str = "data-generation";
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub id: u64,
@@ -70,24 +67,6 @@ impl Mark {
 
 pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
     cluster.and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
-}
-
-/// Changes when the data of a cluster is replaced. A backup of several shards compares it before and after.
-pub(crate) fn generation(cluster: Option<&Clustered>) -> Option<String> {
-    topology_settings::get(cluster?, GENERATION_SETTING)
-}
-
-/// Called before the first old key is removed.
-pub(super) fn begin_generation(data: &Data, mark: &Mark) -> CommandResult {
-    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
-        return Ok(());
-    };
-    topology_settings::replace(
-        cluster,
-        GENERATION_SETTING,
-        generation(data.cluster.as_deref()),
-        Some(mark.id.to_string()),
-    )
 }
 
 /// Reads the mark of a single server that starts. Data that was not committed will be discarded.

@@ -32,7 +32,6 @@ use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::{Database, MAX_SETTING_VALUE};
 
 pub(crate) use self::loader::Loader;
-pub(crate) use self::mark::generation;
 use self::mark::{Mark, Phase};
 use crate::loading::Loading;
 use crate::scripting::functions::Libraries;

@@ -76,7 +76,6 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         _ if !runs_steps(server.cluster.as_deref()) => return Ok(()),
         Phase::Discarding => step::run_everywhere(server, mark).map(|()| None)?,
         Phase::Removing => {
-            mark::begin_generation(&server.data, mark)?;
             await_propagation(&server.data);
             step::run_everywhere(server, mark)?;
             Some(Phase::Moving)

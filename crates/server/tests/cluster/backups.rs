@@ -1,4 +1,4 @@
-//! Backups of clusters under load: of each shard, what one moment had, wherever it is restored.
+//! Backups of clusters under load: of all shards, what one moment had, wherever it is restored.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, TestServer, Timeouts};
+use aryavarth_testkit::{
+    Connection, Reply, TestCluster, TestServer, Timeouts, eventually, eventually_some,
+};
 use tempfile::TempDir;
+
+use crate::replicated::{ask, connect, expect};
 
 /// Pairs of accounts, each in a slot of its own.
 const PAIRS: u64 = 12;
@@ -49,7 +53,8 @@ impl Traffic {
         let remover = std::thread::spawn(move || {
             let mut client = Client::new(addresses);
             for number in 0..DOOMED {
-                while !matches!(client.ask(&["DEL", &doomed(number)]), Outcome::Answered(_)) {}
+                let remove = ["DEL", &doomed(number)];
+                while !matches!(client.ask(&remove), Outcome::Answered(Reply::Integer(_))) {}
                 count.store(number + 1, Ordering::SeqCst);
                 if stopped.load(Ordering::Relaxed) {
                     return;
@@ -149,6 +154,8 @@ fn check(backup: &Path, removed: u64) -> BTreeMap<String, String> {
             "removed key {number} of {removed} is back"
         );
     }
+    let exist = (0..DOOMED).map(|number| records.contains_key(&doomed(number)));
+    assert!(exist.is_sorted(), "the backup has a removal, but not an earlier one in another shard");
     assert_eq!(records.keys().filter(|key| key.starts_with("still:")).count(), STILL);
     for pair in 0..PAIRS {
         let amount = |name| records[&format!("{{pair:{pair}}}:{name}")].parse::<i64>().unwrap();
@@ -351,4 +358,35 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
         (items(&restored), items(&run(local(&store, &["get", "--json", "queue"])))),
         (500, 500)
     );
+}
+
+#[test]
+fn all_shards_of_a_backup_have_one_moment() {
+    let scratch = TempDir::new().unwrap();
+    let cluster = TestCluster::start(3, 6);
+    fill(&cluster, scratch.path());
+    let traffic = Traffic::begin(&cluster);
+    eventually("no key is removed", || traffic.removed() > 0);
+    let backup = scratch.path().join("backup");
+    back_up(&cluster, 0, &backup);
+    traffic.end();
+    check(&backup, 1);
+}
+
+#[test]
+fn writes_continue_if_a_backup_does_not_release_them() {
+    let cluster = TestCluster::start(1, 2);
+    let hold = || {
+        let mut backup = connect(&cluster, 0);
+        assert!(ask(&mut backup, "DUMPDATA HOLD").starts_with("[[1 0 8191 "));
+        backup
+    };
+    drop(hold());
+    expect(&mut connect(&cluster, 0), &[("SET a 1", "OK")]);
+    let mut late = hold();
+    expect(&mut connect(&cluster, 0), &[("SET a 2", "OK")]);
+    expect(&mut late, &[("DUMPDATA RELEASE", "OK")]);
+    let said =
+        eventually_some("a part", || Some(ask(&mut late, "DUMPDATA NEXT")).filter(|it| it != "[]"));
+    assert!(said.starts_with("TRYAGAIN the writes have continued"), "{said}");
 }

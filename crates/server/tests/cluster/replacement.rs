@@ -3,9 +3,7 @@
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{
-    Connection, TestCluster, Timeouts, eventually, eventually_some, send_signal,
-};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, send_signal};
 
 use crate::replicated::{self, connect, expect, roles, shown};
 
@@ -114,29 +112,17 @@ fn a_sharded_cluster_loses_a_node() {
 }
 
 #[test]
-fn a_backup_of_several_shards_fails_if_the_data_is_replaced_meanwhile() {
+fn a_backup_of_several_shards_has_the_old_data_if_it_is_replaced_meanwhile() {
     let (cluster, directory) = (TestCluster::start(1, 8), tempfile::tempdir().unwrap());
     let value = "x".repeat(1 << 20);
     (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
     let target = directory.path().join("backup");
     let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
-    command.stdout(Stdio::null()).stderr(Stdio::piped());
-    let started = || cluster.has_said(0, "backup of a shard started");
-    let backup = eventually_some("each backup ends before it is paused", || {
-        let (before, mut backup) = (started(), command.spawn().unwrap());
-        eventually("no backup begins", || started() > before);
-        send_signal(&backup.id().to_string(), "-STOP");
-        if started() < before + 8 {
-            return Some(backup);
-        }
-        // This thread was late: the backup may have read all shards.
-        send_signal(&backup.id().to_string(), "-CONT");
-        assert!(backup.wait().unwrap().success());
-        std::fs::remove_dir_all(&target).unwrap();
-        None
-    });
+    let backup = command.stdout(Stdio::piped()).spawn().unwrap();
+    eventually("no backup begins", || cluster.has_said(0, "backup of shards started") > 0);
+    send_signal(&backup.id().to_string(), "-STOP");
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     send_signal(&backup.id().to_string(), "-CONT");
-    let said = String::from_utf8(backup.wait_with_output().unwrap().stderr).unwrap();
-    assert!(said.contains("replaced during the backup") && !target.exists(), "{said}");
+    let said = String::from_utf8(backup.wait_with_output().unwrap().stdout).unwrap();
+    assert!(said.contains(&format!("backed up {KEYS} keys, 40.00 MiB")), "{said}");
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod list;
+mod moment;
 mod place;
 mod restore;
 mod send;

@@ -1,26 +1,20 @@
-//! Copies each shard as of one moment from the node that leads it. A single server is one shard.
+//! Copies all shards as of [one moment](super::moment), each from the node that led it then. A single
+//! server is one shard.
 //!
-//! ```text
-//!  slot ─▶ DUMPDATA BEGIN slot ─▶ its shard: first slot, last slot
-//!          DUMPDATA NEXT …     ─▶ commands ─▶ pieces
-//!                                 slots that are missing in the end ─▶ the same for each
-//! ```
-//!
-//! If a shard is split or its node fails during the copy, the copy starts again. A shard that was
-//! copied before its split contains the slots of both parts.
+//! Later splits and handovers do not disturb the copy. If a node fails, its snapshot is lost, and the
+//! whole backup starts again.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_backup::{Copied, OneOff, Pieces, Slots};
+use aryavarth_backup::{OneOff, Pieces};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Value, cmd};
-use aryavarth_topology::Position;
 use aryavarth_topology::status::ClusterStatus;
 use parking_lot::Mutex;
 
 use super::Size;
+use super::moment::{self, Basis, Source, number, send};
 use crate::command_line::CommandLine;
 use crate::commands::cluster::look;
 use crate::exit::Exit;
@@ -29,16 +23,12 @@ use crate::output::Style;
 use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Endpoint, Link, ServerKind, refusal, unexpected};
 
-/// Maximum number of attempts for a shard.
+/// Maximum number of attempts.
 const ATTEMPTS: usize = 20;
 /// Delay between two attempts. A new leader may have to be elected.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of parts requested in advance, so that the node reads while this program writes.
 const AHEAD: usize = 3;
-/// Maximum number of nodes that are read in parallel.
-const NODES_AT_ONCE: usize = 8;
-/// Timeout while a node builds the index of a copy of its store.
-const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The copy of another shard has failed, and the error is reported there.
 const ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
@@ -52,25 +42,35 @@ pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result
         Some(ServerKind::Standalone) | None => None,
     };
     let others = status.iter().flat_map(other_nodes).collect();
-    let reader = Reader {
-        endpoint: Endpoint { others, ..link.endpoint().clone() },
-        backup,
-        style,
-        has_failed: AtomicBool::new(false),
-        shown: Mutex::new((Progress::new("backing up", Unit::Bytes), 0)),
+    let endpoint = Endpoint { others, ..link.endpoint().clone() };
+    let basis = Mutex::new(Basis::Snapshot);
+    let attempt = || {
+        // A new connection, as unread replies may remain on the last one.
+        let link = endpoint.connect()?;
+        // On a replicated server, the status would tie `link` to a follower.
+        let status = status.as_ref().map(|_| look(&mut link.again()?)).transpose()?;
+        let sources = moment::fix(link, status.as_ref(), *basis.lock())?;
+        let shown = Mutex::new((Progress::new("backing up", Unit::Bytes), 0));
+        Reader { backup, next_basis: &basis, has_failed: AtomicBool::new(false), shown }
+            .copy_all(sources)
     };
-    let generation = reader.generation()?;
-    let mut shards = reader.copy_all(status.as_ref().map(first_slots).unwrap_or_default())?;
-    // A single server, or shards that were split off after the status was read.
-    while let Some(slot) = Slots::ALL.lowest_outside(shards.iter().map(|(slots, _)| *slots)) {
-        shards.push(reader.copy(slot)?);
+    for _ in 1..ATTEMPTS {
+        match attempt() {
+            Err(failure) if failure.is(Exit::Unreachable) => {
+                if let Failure::Reported { message, .. } = &failure {
+                    warn(
+                        style,
+                        Exit::Unreachable,
+                        &format!("starting the backup again: {message}"),
+                    );
+                }
+            }
+            outcome => return outcome,
+        }
+        backup.discard()?;
+        std::thread::sleep(RETRY_DELAY);
     }
-    if shards.len() > 1 && reader.generation()? != generation {
-        let text = "the data of the cluster was replaced during the backup: run the backup again";
-        return Err(Failure::new(Exit::Unreachable, text));
-    }
-    let sum = |of: fn(&Size) -> u64| shards.iter().map(|(_, size)| of(size)).sum();
-    Ok(Size { keys: sum(|it| it.keys), bytes: sum(|it| it.bytes) })
+    attempt()
 }
 
 fn of_redis(endpoint: &Endpoint) -> Failure {
@@ -88,33 +88,10 @@ fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
         .filter_map(|node| NodeAddress::parse(&node.client))
 }
 
-/// The first slots of all shards: a list for each node, or for several nodes if there are many.
-fn first_slots(status: &ClusterStatus) -> Vec<Vec<u16>> {
-    let mut nodes: BTreeMap<Option<u64>, Vec<u16>> = BTreeMap::new();
-    for shard in &status.shards {
-        let first = |slots: &str| slots.split('-').next()?.parse::<u16>().ok();
-        nodes.entry(shard.leader).or_default().extend(shard.slots.as_deref().and_then(first));
-    }
-    let mut queues = vec![Vec::new(); nodes.len().min(NODES_AT_ONCE)];
-    let number = queues.len();
-    for (place, slots) in nodes.into_values().enumerate() {
-        queues[place % number].extend(slots);
-    }
-    queues
-}
-
-/// What a node reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Basis {
-    Snapshot,
-    /// A copy of its store, after the writes have exceeded the limits of a snapshot.
-    Copy,
-}
-
+/// One attempt.
 struct Reader<'b> {
-    endpoint: Endpoint,
     backup: &'b OneOff,
-    style: Style,
+    next_basis: &'b Mutex<Basis>,
     /// Whether a copy has failed. All others then stop.
     has_failed: AtomicBool,
     /// The progress bar, and the number of bytes read.
@@ -122,79 +99,45 @@ struct Reader<'b> {
 }
 
 impl Reader<'_> {
-    fn generation(&self) -> Result<Value> {
-        self.endpoint.connect()?.ask(&cmd("DUMPDATA").arg("GENERATION"), Effect::Reads)
-    }
-
-    /// Copies one shard of each queue at a time.
-    fn copy_all(&self, queues: Vec<Vec<u16>>) -> Result<Vec<(Slots, Size)>> {
-        let copy = |slots: Vec<u16>| -> Result<Vec<_>> {
-            slots.into_iter().map(|slot| self.copy(slot)).collect()
+    /// Reads all nodes at once, as their snapshots age meanwhile.
+    fn copy_all(&self, sources: Vec<Source>) -> Result<Size> {
+        let copy = |source: Source| {
+            self.copy(source).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
         };
         let copied: Vec<_> = std::thread::scope(|scope| {
-            let copying: Vec<_> = queues.into_iter().map(|it| scope.spawn(|| copy(it))).collect();
+            let copying: Vec<_> = sources.into_iter().map(|it| scope.spawn(|| copy(it))).collect();
             copying.into_iter().map(|thread| thread.join().expect("it does not panic")).collect()
         });
         let is_cause = |copied: &Result<_>| matches!(copied, Err(Failure::Reported { .. }));
         let (causes, others): (Vec<_>, Vec<_>) = copied.into_iter().partition(is_cause);
-        let copied: Result<Vec<Vec<_>>> = causes.into_iter().chain(others).collect();
-        Ok(copied?.concat())
+        let sizes: Vec<Size> = causes.into_iter().chain(others).collect::<Result<_>>()?;
+        let sum = |of: fn(&Size) -> u64| sizes.iter().map(of).sum();
+        Ok(Size { keys: sum(|it| it.keys), bytes: sum(|it| it.bytes) })
     }
 
-    /// Copies the shard whose first slot is `slot`.
-    fn copy(&self, slot: u16) -> Result<(Slots, Size)> {
-        let (mut attempts, mut basis) = (0, Basis::Snapshot);
-        loop {
-            attempts += 1;
-            let failure = match self.try_copy(slot, &mut basis) {
-                Ok(copied) => return Ok(copied),
-                Err(failure) => failure,
-            };
-            if self.has_failed.load(Ordering::Relaxed) {
-                return Err(ELSEWHERE);
-            }
-            if !failure.is(Exit::Unreachable) || attempts == ATTEMPTS {
-                self.has_failed.store(true, Ordering::Relaxed);
-                return Err(failure);
-            }
-            if let Failure::Reported { message, .. } = &failure {
-                let text = format!("copying the shard of slot {slot} again: {message}");
-                warn(self.style, Exit::Unreachable, &text);
-            }
-            std::thread::sleep(RETRY_DELAY);
-        }
-    }
-
-    /// Changes `basis` if the next attempt needs another one.
-    fn try_copy(&self, slot: u16, basis: &mut Basis) -> Result<(Slots, Size)> {
-        let (mut endpoint, mut begin) = (self.endpoint.clone(), cmd("DUMPDATA").arg("BEGIN"));
-        begin = begin.number(slot.into());
-        if *basis == Basis::Copy {
-            (endpoint.timeout, begin) = (COPY_TIMEOUT, begin.arg("COPY"));
-        }
-        // A new connection, as unread replies may remain on the last one.
-        let mut link = endpoint.connect()?;
-        let begun = link.ask(&begin, Effect::Reads)?;
-        let malformed = |reply: &Value, link: &Link| unexpected("DUMPDATA", reply, link.name());
-        let (shard, copied) = moment(&begun).ok_or_else(|| malformed(&begun, &link))?;
-        link.set_timeout(Some(self.endpoint.timeout));
-        let (mut pieces, mut bytes) = (self.backup.shard(shard, copied.time), 0);
+    fn copy(&self, Source { mut link, shards }: Source) -> Result<Size> {
+        let mut size = Size::default();
         let next = cmd("DUMPDATA").arg("NEXT").packed();
-        send(&mut link, &next.repeat(AHEAD))?;
-        let keys = loop {
-            match link.reply(Effect::Reads)? {
-                Value::Integer(keys) => break keys.unsigned_abs(),
-                Value::Array(part) => bytes += self.add(part, &mut pieces, &link)?,
-                Value::Error(error) if error.code() == "SNAPSHOTENDED" => {
-                    *basis = Basis::Copy;
-                    return Err(Failure::new(Exit::Unreachable, error.to_string()));
+        send(&mut link, &next.repeat(AHEAD - 1))?;
+        for (shard, copied) in shards {
+            let mut pieces = self.backup.shard(shard, copied.time);
+            let keys = loop {
+                send(&mut link, &next)?;
+                match link.reply(Effect::Reads)? {
+                    Value::Integer(keys) => break keys.unsigned_abs(),
+                    Value::Array(part) => size.bytes += self.add(part, &mut pieces, &link)?,
+                    Value::Error(error) if error.code() == "SNAPSHOTENDED" => {
+                        *self.next_basis.lock() = Basis::Copy;
+                        return Err(Failure::new(Exit::Unreachable, error.to_string()));
+                    }
+                    Value::Error(error) => return Err(refusal(&error, link.endpoint())),
+                    other => return Err(unexpected("DUMPDATA", &other, link.name())),
                 }
-                Value::Error(error) => return Err(refusal(&error, link.endpoint())),
-                other => return Err(malformed(&other, &link)),
-            }
-            send(&mut link, &next)?;
-        };
-        Ok((pieces.complete(copied)?.slots, Size { keys, bytes }))
+            };
+            size.keys += keys;
+            pieces.complete(copied)?;
+        }
+        Ok(size)
     }
 
     /// Returns the length of the commands. Fails if the copy of another shard has failed.
@@ -216,25 +159,4 @@ impl Reader<'_> {
         progress.update(*done, None);
         Ok(bytes)
     }
-}
-
-fn send(link: &mut Link, commands: &[u8]) -> Result<()> {
-    link.send(commands).map_err(|broken| link.lost(&broken, Effect::Reads))
-}
-
-/// The shard and its moment, from the reply to `DUMPDATA BEGIN`.
-fn moment(reply: &Value) -> Option<(u16, Copied)> {
-    let Value::Array(values) = reply else { return None };
-    let [shard, first, last, time, Value::Bulk(settings)] = &values[..] else { return None };
-    let slots = Slots { first: number(first)?, last: number(last)? };
-    let settings = String::from_utf8(settings.clone()).ok()?;
-    Some((
-        number(shard)?,
-        Copied { position: Position::ZERO, time: number(time)?, slots, settings },
-    ))
-}
-
-fn number<N: TryFrom<i64>>(value: &Value) -> Option<N> {
-    let Value::Integer(number) = value else { return None };
-    N::try_from(*number).ok()
 }

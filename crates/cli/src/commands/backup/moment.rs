@@ -1,0 +1,122 @@
+//! Gives the copies of all shards one moment.
+//!
+//! ```text
+//!  node 1   HOLD ├──── writes wait ───┼──┤ RELEASE
+//!  node 2     HOLD ├──────────────────┼────┤ RELEASE
+//!                                the moment: all have answered, and none is released
+//! ```
+//!
+//! A node also releases its writes if the connection ends, or after a time limit. Its copy then fails.
+
+use std::time::Duration;
+
+use aryavarth_backup::{Copied, Slots};
+use aryavarth_client::NodeAddress;
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Position;
+use aryavarth_topology::status::ClusterStatus;
+
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::remote::{Effect, Link, unexpected};
+
+/// Timeout while a node waits for another copy of its store.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// What a node reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Basis {
+    Snapshot,
+    /// A copy of its store, after the writes have exceeded the limits of a snapshot.
+    Copy,
+}
+
+impl Basis {
+    fn add_to(self, command: Command) -> Command {
+        if self == Basis::Copy { command.arg("COPY") } else { command }
+    }
+}
+
+/// A node that is ready to send these shards, in this order.
+pub(super) struct Source {
+    pub link: Link,
+    pub shards: Vec<(u16, Copied)>,
+}
+
+/// Sources that have each slot once, as of one moment. A single server has no `status`.
+pub(super) fn fix(link: Link, status: Option<&ClusterStatus>, basis: Basis) -> Result<Vec<Source>> {
+    let has_several =
+        |it: &&ClusterStatus| it.shards.iter().filter(|it| it.slots.is_some()).count() > 1;
+    let mut sources = match status.filter(has_several) {
+        Some(status) => hold_all(leaders(&link, status)?, basis)?,
+        None => vec![begin(link, basis)?],
+    };
+    let mut all: Vec<&mut Copied> =
+        sources.iter_mut().flat_map(|it| &mut it.shards).map(|(_, copied)| copied).collect();
+    all.sort_by_key(|it| it.slots.first);
+    let overlap = all.windows(2).any(|pair| pair[0].slots.last >= pair[1].slots.first);
+    if overlap || Slots::ALL.lowest_outside(all.iter().map(|it| it.slots)).is_some() {
+        return Err(Failure::new(Exit::Unreachable, "the leaders of the shards are changing"));
+    }
+    let time = all.iter().map(|it| it.time).max().unwrap_or(0);
+    all.iter_mut().for_each(|it| it.time = time);
+    Ok(sources)
+}
+
+/// Connects to all leaders first, so that no write waits for a node that is down.
+fn leaders(link: &Link, status: &ClusterStatus) -> Result<Vec<Link>> {
+    let shards = || status.shards.iter().filter(|it| it.slots.is_some());
+    if shards().any(|it| it.leader.is_none()) {
+        return Err(Failure::new(Exit::Unreachable, "a shard has no leader"));
+    }
+    let leaders = status.nodes.iter().filter(|node| shards().any(|it| it.leader == Some(node.id)));
+    let places = leaders.map(|node| NodeAddress::parse(&node.client).filter(|_| !node.myself));
+    places.map(|place| place.map_or_else(|| link.again(), |it| link.beside(&it))).collect()
+}
+
+fn hold_all(mut links: Vec<Link>, basis: Basis) -> Result<Vec<Source>> {
+    let held = ask_all(&mut links, &basis.add_to(cmd("DUMPDATA").arg("HOLD")))?;
+    ask_all(&mut links, &cmd("DUMPDATA").arg("RELEASE"))?;
+    links.into_iter().zip(held).map(|(link, reply)| source(link, reply.elements())).collect()
+}
+
+fn ask_all(links: &mut [Link], command: &Command) -> Result<Vec<Value>> {
+    links.iter_mut().try_for_each(|link| send(link, &command.packed()))?;
+    links.iter_mut().map(|link| link.answer(Effect::Reads)).collect()
+}
+
+/// The only shard needs no second step.
+fn begin(mut link: Link, basis: Basis) -> Result<Source> {
+    let timeout = link.endpoint().timeout;
+    if basis == Basis::Copy {
+        link.set_timeout(Some(COPY_TIMEOUT));
+    }
+    let begun = link.ask(&basis.add_to(cmd("DUMPDATA").arg("BEGIN").number(0)), Effect::Reads)?;
+    link.set_timeout(Some(timeout));
+    source(link, &[begun])
+}
+
+fn source(link: Link, shards: &[Value]) -> Result<Source> {
+    let parse = |it| shard(it).ok_or_else(|| unexpected("DUMPDATA", it, link.name()));
+    let shards = shards.iter().map(parse).collect::<Result<_>>()?;
+    Ok(Source { link, shards })
+}
+
+fn shard(reply: &Value) -> Option<(u16, Copied)> {
+    let [shard, first, last, time, Value::Bulk(settings)] = reply.elements() else { return None };
+    let slots = Slots { first: number(first)?, last: number(last)? };
+    let settings = String::from_utf8(settings.clone()).ok()?;
+    Some((
+        number(shard)?,
+        Copied { position: Position::ZERO, time: number(time)?, slots, settings },
+    ))
+}
+
+pub(super) fn send(link: &mut Link, commands: &[u8]) -> Result<()> {
+    link.send(commands).map_err(|broken| link.lost(&broken, Effect::Reads))
+}
+
+pub(super) fn number<N: TryFrom<i64>>(value: &Value) -> Option<N> {
+    let Value::Integer(number) = value else { return None };
+    N::try_from(*number).ok()
+}
