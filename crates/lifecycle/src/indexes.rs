@@ -1,6 +1,6 @@
 //! Search indexes of our site. After each event, their answers must be those of brute force.
 //!
-//! The model has no search, but it gets the libraries that store the definitions. So these must survive each
+//! The model has no search, but it gets the definitions as the libraries of an RDB file. So these must survive each
 //! event, also if the data comes back from a Redis. Only after a flush they are created again. Before each step, one
 //! index is created, changed or dropped.
 //!
@@ -173,14 +173,31 @@ fn define(world: &World<'_>, changes: &[&str]) -> Result {
     let dump = retry("the definitions", || {
         let mut client = world.site.endpoint().connect()?;
         DEFINITIONS.iter().chain(changes).try_for_each(|line| client.call(line).map(drop))?;
-        client.call("FUNCTION DUMP")
+        client.call("FT._DUMP")
     })?;
     let mut model = Client::connect(world.model.port)?;
     let old = model.call("FUNCTION LIST LIBRARYNAME aryavarth_index_*")?;
     let names = old.elements().iter().filter_map(|library| library.elements().get(1)?.bytes());
     let mut commands: Vec<Words> = names.map(|it| words_with("FUNCTION DELETE ?", it)).collect();
-    commands.push(words_with("FUNCTION RESTORE ? REPLACE", dump.bytes().unwrap_or_default()));
+    let libraries = dump.elements().iter().filter_map(library_of);
+    commands.extend(libraries.map(|code| words_with("FUNCTION LOAD ?", code.as_bytes())));
     model.require(&commands).map(drop)
+}
+
+/// The library that stands for an element of `FT._DUMP`. Our definitions need no escapes.
+fn library_of(definition: &Value) -> Option<String> {
+    let words = definition.elements().iter().filter_map(Value::bytes);
+    let words: Vec<_> = words.map(String::from_utf8_lossy).collect();
+    let [name, count, rest @ ..] = &words[..] else { return None };
+    let rest: Vec<String> = rest.iter().map(|word| format!("{word:?}")).collect();
+    let (aliases, schema) = rest.split_at_checked(count.parse().ok()?)?;
+    Some(format!(
+        "#!lua name=aryavarth_index_{name}\nlocal aliases = {{{}}}\n\
+         local command = {{\"FT.CREATE\", {name:?}, {}}}\n\
+         redis.register_function('aryavarth_index_{name}', function() return command end)",
+        aliases.join(", "),
+        schema.join(", ")
+    ))
 }
 
 /// A key, or the last value of a list of fields.

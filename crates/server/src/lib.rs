@@ -16,6 +16,7 @@
 
 mod admin;
 mod backup;
+mod catalog;
 mod cluster_wide;
 pub mod command;
 mod consumers;

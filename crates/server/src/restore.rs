@@ -14,6 +14,7 @@ use aryavarth_topology::reserved::is_reserved;
 
 use crate::backup::SETTINGS_OF_DATA;
 use crate::rdb_files::Applier;
+use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::startup::start_private;
 
@@ -44,8 +45,7 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
     plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
     writer.flush(0)?;
     if !prefix.is_empty() {
-        // An import of these keys must not replace newer functions.
-        writer.run(0, &aryavarth_data::changes::records::functions(None).packed())?;
+        keep_indexes_of(server, prefix)?;
     }
     // Only now, as a key with the prefix may have been renamed from any other.
     let (snapshot, mut kept) = (server.data.store.snapshot().map_err(failed)?, 0);
@@ -68,6 +68,17 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
     }
     writer.flush(0)?;
     Ok(kept)
+}
+
+/// Keeps the indexes that may have keys with `prefix`. Functions belong to no key.
+fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
+    let overlaps = |other: &Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
+    let changed = server.catalog.change(&server.data, &server.primary, |catalog| {
+        catalog.libraries = Libraries::default();
+        catalog.indexes.retain(|_, index| index.schema.prefixes.iter().any(overlaps));
+        Ok(())
+    });
+    changed.map_err(failed)
 }
 
 struct Writer {

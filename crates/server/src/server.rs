@@ -43,6 +43,7 @@ use aryavarth_write_path::{Committer, DurabilityPolicy, SyncQueue};
 
 use self::instance::Instance;
 use crate::backup::state::BackupProgress;
+use crate::catalog::CatalogStore;
 use crate::cluster_wide::SharedState;
 use crate::consumers::Consumers;
 use crate::jobs::Jobs;
@@ -90,6 +91,7 @@ pub struct Server {
     /// Threads for long work.
     pub jobs: Jobs,
     pub scripting: Scripting,
+    pub(crate) catalog: CatalogStore,
     pub search: Indexer,
     /// The TLS configuration of new connections.
     pub tls: Tls,

@@ -363,9 +363,9 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name("aryavarth-index".to_owned());
     thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || {
         aryavarth_indexer::keep_current(&server.data, &server.search, || {
-            // Commands report an error of the libraries.
-            let libraries = server.scripting.functions.libraries(&server.data).ok()?;
-            Some(libraries.indexes.values().cloned().collect())
+            // Commands report an error of the catalog.
+            let catalog = server.catalog.current(&server.data).ok()?;
+            Some(catalog.indexes.values().cloned().collect())
         });
     })
 }

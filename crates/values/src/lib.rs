@@ -14,6 +14,7 @@
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
 //! | `module` | all further types: their trait, and their stored form |
 //! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
+//! | `catalog` | libraries of functions and definitions of indexes, as they are stored |
 //! | `dump` | all keys of a snapshot of the store, in pieces |
 //! | `footprint` | the bytes that a value counts for `maxmemory` |
 //! | `rdb` | the format of `DUMP` and `dump.rdb` |
@@ -27,6 +28,7 @@ pub mod append_only;
 pub mod bitfield;
 pub mod bits;
 pub mod bloom;
+pub mod catalog;
 pub mod chunks;
 pub mod digest;
 pub mod dump;

@@ -442,6 +442,10 @@ pub struct Import {
     /// From Redis: exit code 9 if some keys cannot be copied
     #[arg(long)]
     pub strict: bool,
+    /// Replace search indexes and libraries of functions that have the same names; without it, those
+    /// of the target stay, with a warning if they differ
+    #[arg(long)]
+    pub replace_definitions: bool,
     /// Format of the file [default: RDB files of Redis are recognised by their first bytes, and
     /// others by their names: jsonl for .jsonl, .ndjson, .json and -; tsv for .tsv; lines for .txt]
     #[arg(long)]

@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Value, cmd};
+use aryavarth_values::catalog::Entry;
 use aryavarth_values::glob::Pattern;
-use aryavarth_values::rdb;
 use serde_json::json;
 
+use super::definitions::Definitions;
 use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
 use super::skipped::{OnSkipped, Skipped};
 use super::{Context, Location, address};
@@ -31,7 +32,7 @@ use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
     Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, ServerKind, Times, at_each,
-    bytes, databases, search_indexes, size, visit_records,
+    catalog, databases, search_indexes, size, visit_records,
 };
 use crate::store::{Flow, Record};
 
@@ -67,6 +68,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
         rewritten: 0,
         filler: &mut filler,
         skipped: &mut skipped,
+        definitions: Definitions::new(arguments, endpoint.address.database, context, style),
         style,
     };
     let read = copy.run(&mut link);
@@ -212,6 +214,7 @@ struct Copy<'c, 'o> {
     rewritten: u64,
     filler: &'c mut Filler<'o>,
     skipped: &'c mut Skipped,
+    definitions: Definitions,
     style: Style,
 }
 
@@ -222,11 +225,12 @@ impl Copy<'_, '_> {
             self.copy_database(link, database)?;
         }
         self.note_indexes(link)?;
-        let (begun, mut functions) = (now(), None);
+        let begun = now();
+        let mut entries = Vec::new();
         loop {
             // A slow round alone is no sign that clients still write.
             let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
-            self.copy_functions(link, &mut functions)?;
+            self.copy_catalog(link, &mut entries)?;
             self.filler.submit()?;
             self.filler.await_commits()?;
             self.source.expired = self.source.changes.expired()?;
@@ -366,7 +370,7 @@ impl Copy<'_, '_> {
         self.skipped.store(remove, self.filler)
     }
 
-    /// Names the search indexes of a Redis as lost. Those of an Aryavarth are among its libraries.
+    /// Names the search indexes of a Redis as lost. Those of an Aryavarth are copied with its catalog.
     fn note_indexes(&mut self, link: &mut Link) -> Result<()> {
         let count = search_indexes(link)?.len() as u64;
         if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
@@ -380,31 +384,24 @@ impl Copy<'_, '_> {
         Ok(())
     }
 
-    /// Copies the libraries of functions, unless they are as in `copied`.
-    fn copy_functions(&mut self, link: &mut Link, copied: &mut Option<Vec<u8>>) -> Result<()> {
-        let payload = match link.try_ask(&cmd("FUNCTION").arg("DUMP"), Effect::Reads)? {
-            Value::Error(error) if error.code() == "NOPERM" => {
-                if !std::mem::replace(&mut self.skipped.libraries_unknown, true) {
-                    let text =
-                        "libraries of functions are not copied: the user may not run FUNCTION DUMP";
-                    warn(self.style, Exit::Refused, text);
+    /// Copies the entries of the catalog that are not in `copied`.
+    fn copy_catalog(&mut self, link: &mut Link, copied: &mut Vec<Entry>) -> Result<()> {
+        let mut entries = Vec::new();
+        for read in [catalog::libraries, catalog::indexes] {
+            match read(link) {
+                Err(Failure::Reported { exit: Exit::Refused, message, .. }) => {
+                    if !std::mem::replace(&mut self.skipped.libraries_unknown, true) {
+                        let text = format!("functions or indexes are not copied: {message}");
+                        warn(self.style, Exit::Refused, &text);
+                    }
                 }
-                return Ok(());
+                read => entries.extend(read?),
             }
-            // Before Redis 7 there are no functions.
-            Value::Error(_) => return Ok(()),
-            reply => bytes("FUNCTION DUMP", reply, link.name())?.unwrap_or_default(),
-        };
-        if copied.as_ref() == Some(&payload) {
-            return Ok(());
         }
-        let codes = rdb::decode_functions(&payload, MAX_VALUE_LENGTH).map_err(|error| {
-            Failure::new(Exit::Input, format!("{}: FUNCTION DUMP: {error}", link.name()))
-        })?;
-        for code in codes {
-            self.skipped.store_library(&code, self.filler, self.style)?;
+        for entry in entries.iter().filter(|entry| !copied.contains(entry)) {
+            self.skipped.store_entry(entry, &mut self.definitions, self.filler)?;
         }
-        *copied = Some(payload);
+        *copied = entries;
         Ok(())
     }
 }

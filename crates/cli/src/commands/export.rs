@@ -6,8 +6,7 @@ mod rdb;
 pub(super) mod source;
 
 use aryavarth::{Error, ValueTag};
-use aryavarth_topology::reserved::INDEX_LIBRARY;
-use aryavarth_values::rdb::decode_functions;
+use aryavarth_values::catalog::Entry;
 use serde_json::json;
 
 use self::losses::{Losses, OnLoss};
@@ -17,7 +16,7 @@ use crate::arguments::Export as Arguments;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, finding, print_to_stderr, warn};
 use crate::files::{Place, Target};
-use crate::formats::{ExportFormat, Format, LeftOut, write_library};
+use crate::formats::{ExportFormat, Format, LeftOut, write_entry};
 use crate::output::{Output, Style, counted, to_json};
 use crate::store::Flow;
 
@@ -39,11 +38,13 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     if let Source::Directory(_, skipped) = &source {
         skipped.iter().for_each(|error| corruption.leave_out(error));
     }
+    let entries = source.catalog(context, &mut corruption, &mut lost)?;
     let written = match format {
         ExportFormat::Rdb(newest) => {
-            rdb::write(&mut source, &mut target, newest, &mut corruption, &mut lost)?
+            rdb::write(&mut source, &entries, &mut target, newest, &mut corruption, &mut lost)?
         }
         ExportFormat::Records(format) => {
+            write_catalog(&entries, &mut target, format, &mut lost)?;
             write_lines(&mut source, &mut target, format, &mut corruption, &mut lost)?
         }
     };
@@ -59,6 +60,23 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     Err(Failure::new(Exit::Corrupt, message))
 }
 
+fn write_catalog(
+    entries: &[Entry],
+    target: &mut Target<'_>,
+    format: Format,
+    lost: &mut Losses,
+) -> Result<()> {
+    let mut lines = Vec::new();
+    for entry in entries {
+        match (format, entry) {
+            (Format::Jsonl, _) => write_entry(entry, &mut lines),
+            (Format::Tsv | Format::Lines, Entry::Library(_)) => lost.libraries += 1,
+            (Format::Tsv | Format::Lines, Entry::Index(_)) => lost.indexes += 1,
+        }
+    }
+    target.write(&lines)
+}
+
 /// Writes one record per line, and returns the number of records.
 fn write_lines(
     source: &mut Source,
@@ -68,21 +86,6 @@ fn write_lines(
     lost: &mut Losses,
 ) -> Result<u64> {
     let (is_part, mut line) = (source.is_part(), Vec::new());
-    // Functions belong to no database.
-    if !is_part && let Some(payload) = source.libraries(corruption, lost)? {
-        let codes = decode_functions(&payload, usize::MAX).map_err(|error| {
-            Failure::new(Exit::Corrupt, format!("the libraries of functions: {error}"))
-        })?;
-        match format {
-            Format::Jsonl => codes.iter().for_each(|code| write_library(code, &mut line)),
-            Format::Tsv | Format::Lines => {
-                let indexes = codes.iter().filter(|it| it.starts_with(INDEX_LIBRARY.as_bytes()));
-                lost.indexes = indexes.count() as u64;
-                lost.libraries = codes.len() as u64 - lost.indexes;
-            }
-        }
-        target.write(&line)?;
-    }
     let (mut written, mut unread) = (0, Losses::default());
     source.records(corruption, &mut unread, &mut |database, record| {
         let database = if is_part { 0 } else { database };

@@ -18,13 +18,14 @@
 use std::num::NonZeroUsize;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH, MIN_KEY_LENGTH};
+use aryavarth_values::catalog::{Entry, IfExists};
 use serde_json::json;
 
 use crate::arguments::Import;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::output::Output;
-use crate::store::{Batch, Ingest, Outcome, Refused};
+use crate::store::{Added, Batch, Ingest, Outcome, Refused};
 
 /// Length of keys and values that ends a batch, in bytes.
 const BATCH_BYTES: u64 = 4 << 20;
@@ -114,11 +115,11 @@ impl<'a> Filler<'a> {
         self.ingest.select(database)
     }
 
-    /// Adds a library of functions, once all earlier writes are stored.
-    pub fn add_library(&mut self, code: &[u8]) -> Result<()> {
+    /// Adds an entry of the catalog, once all earlier writes are stored.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         self.submit()?;
         self.await_commits()?;
-        self.ingest.add_library(code)
+        self.ingest.add_entry(entry, if_exists)
     }
 
     /// Adds a write to the batch. A large write starts a new batch, so that it is alone in it.

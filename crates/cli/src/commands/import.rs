@@ -12,6 +12,7 @@ use aryavarth_values::rdb::is_rdb_file;
 use serde_json::json;
 
 use self::rdb::Databases;
+use super::definitions::Definitions;
 use super::fill::{Acknowledge, Filler, Unfit};
 use super::{Context, copy};
 use crate::arguments::Import;
@@ -62,9 +63,11 @@ fn from_file(
     refuse_selection(arguments, format)?;
     let ingest = context.fill()?;
     let acknowledge = Acknowledge::of(arguments);
+    let mut definitions = Definitions::new(arguments, arguments.db, context, output.style());
     let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
     let mut databases = Databases::new(arguments, context);
-    let read = lines(&mut filler, &mut databases, source, format, &place.input_name());
+    let read =
+        lines(&mut filler, &mut databases, &mut definitions, source, format, &place.input_name());
     let result = finish(&mut filler, read);
     let (records, batches) = (filler.stored, filler.batches);
     let closed = filler.close();
@@ -159,6 +162,7 @@ impl From<Failure> for Stop {
 fn lines(
     filler: &mut Filler<'_>,
     databases: &mut Databases,
+    definitions: &mut Definitions,
     mut source: Source,
     format: Format,
     name: &str,
@@ -175,7 +179,7 @@ fn lines(
             Some(Item::Record(database, operation)) if databases.select(database, filler)? => {
                 filler.add(operation)?;
             }
-            Some(Item::Library(code)) => filler.add_library(&code)?,
+            Some(Item::Catalog(entry)) => _ = definitions.add(&entry, filler)?,
             Some(Item::Record(..)) | None => {}
         }
         if filler.is_full() {

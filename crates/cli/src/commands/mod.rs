@@ -12,6 +12,7 @@ mod compact;
 mod completions;
 mod copy;
 mod count;
+mod definitions;
 mod export;
 mod fill;
 mod get;
@@ -185,6 +186,16 @@ impl Context {
                 Ok(Ingest::into_directory(directory))
             }
             Location::Server(endpoint) => fill_server(endpoint),
+        }
+    }
+
+    /// Whether the command uses database 0, alone or with the others.
+    pub fn has_first_database(&self) -> bool {
+        match &self.location {
+            Location::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
+            Location::Directory(_) => self
+                .keyspace()
+                .is_none_or(|name| aryavarth_topology::Database::FIRST.keyspace_name() == name),
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use aryavarth_values::catalog::Entry;
 use serde::Serialize;
 
+use super::definitions::{Definitions, title};
 use super::fill::{Filler, Unfit};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
@@ -46,22 +48,26 @@ impl Skipped {
         if filler.is_full() { filler.submit() } else { Ok(()) }
     }
 
-    /// Adds a library of functions to the target. Counts it as skipped if the target refuses it.
-    pub fn store_library(
+    /// Adds an entry of the catalog to the target. Counts it as skipped if the target refuses it.
+    pub fn store_entry(
         &mut self,
-        code: &[u8],
+        entry: &Entry,
+        definitions: &mut Definitions,
         filler: &mut Filler<'_>,
-        style: Style,
     ) -> Result<()> {
-        match filler.add_library(code) {
+        match definitions.add(entry, filler) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(Failure::Reported { exit: Exit::Refused | Exit::Usage, message, .. }) => {
-                self.libraries += 1;
-                let message = format!("skipped a library of functions: {message}");
-                warn(style, Exit::Input, &message);
-                Ok(())
+                definitions.warn(entry, &message)
             }
-            stored => stored,
+            Err(failure) => return Err(failure),
         }
+        match entry {
+            Entry::Library(_) => self.libraries += 1,
+            Entry::Index(_) => self.other_data.push(title(entry)),
+        }
+        Ok(())
     }
 
     /// Waits until all submitted keys are stored, and reports those that the target refused. Returns the

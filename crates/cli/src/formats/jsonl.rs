@@ -6,6 +6,7 @@
 //! {"cmd":"Set","key":"h","type":"hash","value":{"name":"john"}}
 //! {"cmd":"Set","db":3,"key":"k","value":"v"}
 //! {"cmd":"Function","value":"#!lua name=library …"}
+//! {"cmd":"Index","key":"books","value":{"aliases":["b"],"arguments":["SCHEMA","title","TEXT"]}}
 //! {"cmd":"Remove","key":"k"}
 //! ```
 //!
@@ -18,12 +19,16 @@ use std::borrow::Cow;
 
 use aryavarth::kvs1::{self, Command};
 use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_values::catalog::{Entry, IndexEntry};
+use aryavarth_values::rdb::entry_of_library;
 use aryavarth_values::types::{self, ValueType};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{Item, Operation, collections};
-use crate::spelling::{JsonValue, from_base64, spell, spell_value, tag_named, type_name};
+use crate::spelling::{
+    JsonValue, from_base64, spell, spell_value, tag_named, to_base64, type_name,
+};
 use crate::store::Record;
 
 /// Fields that KVS1 does not have.
@@ -109,11 +114,64 @@ pub fn write(database: u64, record: &Record, line: &mut Vec<u8>) {
     serde_json::to_writer(line, &json).expect("a record is always JSON");
 }
 
-/// Appends a library of functions as a line, with its newline.
-pub fn write_library(code: &[u8], line: &mut Vec<u8>) {
-    let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
-    let json = JsonRecord { cmd: "Function", key: None, ..json };
-    serde_json::to_writer(&mut *line, &json).expect("a record is always JSON");
+/// The `value` of an `Index`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct JsonIndex {
+    #[serde(default)]
+    aliases: Vec<Word>,
+    arguments: Vec<Word>,
+}
+
+#[derive(Serialize)]
+struct IndexLine<'a> {
+    #[serde(flatten)]
+    record: JsonRecord<'a>,
+    value: JsonIndex,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(untagged)]
+enum Word {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl Word {
+    fn of(bytes: &[u8]) -> Word {
+        match str::from_utf8(bytes) {
+            Ok(text) => Word::Text(text.to_owned()),
+            Err(_) => Word::Binary { base64: to_base64(bytes) },
+        }
+    }
+
+    fn into_bytes(self) -> Result<Vec<u8>, String> {
+        match self {
+            Word::Text(text) => Ok(text.into_bytes()),
+            Word::Binary { base64 } => {
+                from_base64(base64).map_err(|detail| format!("\"base64\" is {detail}"))
+            }
+        }
+    }
+}
+
+/// Appends an entry of the catalog as a line, with its newline.
+pub fn write_entry(entry: &Entry, line: &mut Vec<u8>) {
+    let written = match entry {
+        Entry::Library(code) => {
+            let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
+            serde_json::to_writer(&mut *line, &JsonRecord { cmd: "Function", key: None, ..json })
+        }
+        Entry::Index(index) => {
+            let record = JsonRecord { cmd: "Index", ..JsonRecord::remove(&index.name) };
+            let value = JsonIndex {
+                aliases: index.aliases.iter().map(|it| Word::of(it)).collect(),
+                arguments: index.words.iter().map(|it| Word::of(it)).collect(),
+            };
+            serde_json::to_writer(&mut *line, &IndexLine { record, value })
+        }
+    };
+    written.expect("a record is always JSON");
     line.push(b'\n');
 }
 
@@ -158,12 +216,26 @@ fn is_extended(line: &[u8]) -> bool {
 
 impl Line {
     fn item(self) -> Result<Item, String> {
+        if self.cmd.eq_ignore_ascii_case("index") {
+            return Ok(Item::Catalog(Entry::Index(self.index()?)));
+        }
         if !self.cmd.eq_ignore_ascii_case("function") {
             return Ok(Item::Record(self.db.unwrap_or(0), self.operation()?));
         }
         let text = self.value.as_ref().and_then(Value::as_str).map(str::to_owned);
         let code = bytes("value", text, self.value_base64)?;
-        code.map(Item::Library).ok_or_else(|| "a Function has its code in \"value\"".to_owned())
+        let code = code.ok_or("a Function has its code in \"value\"")?;
+        Ok(Item::Catalog(entry_of_library(code)))
+    }
+
+    fn index(self) -> Result<IndexEntry, String> {
+        let json: JsonIndex = serde_json::from_value(self.value.ok_or("\"value\" is missing")?)
+            .map_err(|error| format!("\"value\" is not a valid index: {error}"))?;
+        Ok(IndexEntry {
+            name: bytes("key", self.key, self.key_base64)?.ok_or("\"key\" is missing")?,
+            aliases: json.aliases.into_iter().map(Word::into_bytes).collect::<Result<_, _>>()?,
+            words: json.arguments.into_iter().map(Word::into_bytes).collect::<Result<_, _>>()?,
+        })
     }
 
     fn operation(self) -> Result<Operation, String> {
@@ -199,7 +271,9 @@ impl Line {
                 Err("a Remove has only a key".to_owned())
             }
             "remove" | "rm" => Ok(Operation::Remove { key }),
-            _ => Err(format!("unknown command {:?}; known: Set, Remove, Function", self.cmd)),
+            _ => {
+                Err(format!("unknown command {:?}; known: Set, Remove, Function, Index", self.cmd))
+            }
         }
     }
 }

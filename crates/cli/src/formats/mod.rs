@@ -16,13 +16,14 @@ mod lines;
 mod tsv;
 
 use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_values::catalog;
 use aryavarth_values::rdb;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
 pub use collections::to_json as collection_to_json;
 pub use foreign::Foreign;
-pub use jsonl::{JsonRecord, write_library};
+pub use jsonl::{JsonRecord, write_entry};
 pub use tsv::escape;
 
 use crate::exit::Exit;
@@ -112,8 +113,7 @@ pub enum LeftOut {
 pub enum Item {
     /// An operation, and the number of its database.
     Record(u64, Operation),
-    /// The code of a library of functions.
-    Library(Vec<u8>),
+    Catalog(catalog::Entry),
 }
 
 /// An operation from a line of a file or a record of a backup.

@@ -6,6 +6,7 @@ use aryavarth::ValueTag;
 use aryavarth_client::ConnectionError;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::sealed;
+use aryavarth_values::catalog::{Entry, IfExists};
 use aryavarth_values::{rdb, types};
 
 use super::kind::ServerKind;
@@ -15,7 +16,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::spelling::named;
-use crate::store::{Batch, Outcome, Refused};
+use crate::store::{Added, Batch, Outcome, Refused};
 
 pub struct RemoteIngest {
     link: Link,
@@ -47,9 +48,9 @@ impl RemoteIngest {
         self.link.select(database)
     }
 
-    /// Restores libraries of functions. No batch may be in flight.
-    pub fn restore_functions(&mut self, payload: Vec<u8>) -> Result<()> {
-        self.link.ask(&functions(payload), Effect::Writes).map(drop)
+    /// Adds an entry of the catalog. No batch may be in flight.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+        super::catalog::add(&mut self.link, entry, if_exists)
     }
 
     /// Sends a batch without waiting for earlier ones.
@@ -160,11 +161,6 @@ impl Payloads {
             None => sealed::seal_value(key, value, tag),
         }
     }
-}
-
-/// The command that restores libraries, and replaces those with the same names.
-pub(super) fn functions(payload: impl AsRef<[u8]>) -> Command {
-    cmd("FUNCTION").arg("RESTORE").arg(payload).arg("REPLACE")
 }
 
 /// The command for an operation.

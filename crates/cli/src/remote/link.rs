@@ -221,11 +221,18 @@ impl Link {
     /// Sends a command and returns its reply. Follows redirections to other nodes, and waits for an
     /// election. An error reply becomes a failure.
     pub fn ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
+        match self.ask_until_led(command, effect)? {
+            Value::Error(error) => Err(refusal(&error, &self.endpoint)),
+            value => Ok(value),
+        }
+    }
+
+    /// As [`ask`](Link::ask), but returns an error reply as a value.
+    pub fn ask_until_led(&mut self, command: &Command, effect: Effect) -> Result<Value> {
         let mut wait = LeaderWait::new(self.endpoint.timeout);
         loop {
             match self.ask_leader(command, effect)? {
                 Value::Error(error) if lacks_leader(&error) && wait.again() => {}
-                Value::Error(error) => return Err(refusal(&error, &self.endpoint)),
                 value => return Ok(value),
             }
         }

@@ -11,6 +11,7 @@
 //! - A write is reported as failed only if the server cannot have received all of it. If it was
 //!   sent and not answered, its outcome is unknown.
 
+pub mod catalog;
 pub mod certificates;
 mod changes;
 mod cluster;

@@ -14,15 +14,16 @@ use std::collections::BTreeSet;
 
 use aryavarth_client::{RETRY_DELAY, moved_to};
 use aryavarth_resp::{ErrorReply, Value};
+use aryavarth_values::catalog::{Entry, IfExists};
 
 use super::cluster::Leaders;
-use super::ingest::{Payloads, command, functions};
+use super::ingest::{Payloads, command};
 use super::link::{Effect, Link};
 use super::replies::refused;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
-use crate::store::{Batch, Outcome, Refused};
+use crate::store::{Added, Batch, Outcome, Refused};
 
 /// Maximum number of attempts for a write that no node accepts. They take ten seconds.
 const MAX_TRIES: usize = 100;
@@ -65,10 +66,14 @@ impl ClusterIngest {
         self.links.iter_mut().try_for_each(|link| link.select(database))
     }
 
-    /// Restores libraries of functions on each leader. No batch may be in flight.
-    pub fn restore_functions(&mut self, payload: &[u8]) -> Result<()> {
-        let mut links = self.links.iter_mut();
-        links.try_for_each(|link| link.ask(&functions(payload), Effect::Writes).map(drop))
+    /// Adds an entry of the catalog on each leader. No batch may be in flight.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+        for link in &mut self.links {
+            if super::catalog::add(link, entry, if_exists)? == Added::NameIsTaken {
+                return Ok(Added::NameIsTaken);
+            }
+        }
+        Ok(Added::Yes)
     }
 
     /// Sends a batch. The previous one must be answered.

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_client::SearchIndex;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Slot;
+use aryavarth_values::catalog::Entry;
 
+use super::catalog;
 use super::cluster::{Leaders, across_failovers, at_each};
 use super::databases::databases;
 use super::link::{Effect, Link};
 use super::records::{Item, visit_records};
-use super::replies::{bytes, integer, refusal, unexpected};
+use super::replies::{bytes, integer, unexpected};
 use super::scan::{Lasting, Pages, Seen, Selection, Times, lasting, now};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -54,18 +56,16 @@ impl RemoteStore {
         self.link.select(database)
     }
 
-    /// The libraries of functions, as `FUNCTION DUMP` returns them. `None` before Redis 7, which has no functions.
-    pub fn functions(&mut self) -> Result<Option<Vec<u8>>> {
-        across_failovers(&mut self.link, |link, _| {
-            match link.try_ask(&cmd("FUNCTION").arg("DUMP"), Effect::Reads)? {
-                Value::Error(error) => {
-                    let failure = refusal(&error, link.endpoint());
-                    let may_exist = error.code() == "NOPERM" || failure.is(Exit::Unreachable);
-                    if may_exist { Err(failure) } else { Ok(None) }
-                }
-                reply => bytes("FUNCTION DUMP", reply, link.name()),
-            }
-        })
+    /// The libraries, unless the user has chosen a database.
+    pub fn libraries(&mut self) -> Result<Vec<Entry>> {
+        match self.chosen {
+            None => across_failovers(&mut self.link, |link, _| catalog::libraries(link)),
+            Some(_) => Ok(Vec::new()),
+        }
+    }
+
+    pub fn indexes(&mut self) -> Result<Vec<Entry>> {
+        across_failovers(&mut self.link, |link, _| catalog::indexes(link))
     }
 
     fn times(&mut self) -> Result<Times> {

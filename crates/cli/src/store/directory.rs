@@ -2,9 +2,8 @@
 
 use aryavarth::{Keyspace, KeyspaceInfo, KvStore};
 use aryavarth_topology::replacement::Phase;
-use aryavarth_topology::reserved::{FUNCTIONS, REPLACEMENT, REPLACEMENT_SETTING, changes_head};
+use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING, changes_head};
 use aryavarth_topology::{CHANGES, Database, ShardId, Topology};
-use aryavarth_values::rdb;
 
 use super::large_collections::LargeCollections;
 use crate::exit::Exit;
@@ -32,17 +31,6 @@ impl Directory {
         let known = known.ok_or_else(|| no_keyspace(name))?;
         let keyspace = store.keyspace(name, known.kind)?;
         Ok(Directory { store, keyspace, is_named: true, large_collections })
-    }
-
-    /// Adds a library of functions where a server finds it, or replaces the one with its name.
-    pub fn add_library(&self, code: &[u8]) -> Result<()> {
-        let payload = match self.store.get(FUNCTIONS)? {
-            Some(others) => rdb::add_function_library(&others, code).map_err(|error| {
-                Failure::new(Exit::Corrupt, format!("the stored libraries of functions: {error}"))
-            })?,
-            None => rdb::encode_functions([code]),
-        };
-        Ok(self.store.set(FUNCTIONS, payload)?)
     }
 
     /// All keyspaces but those that a server creates for large collections, changes and staged data.

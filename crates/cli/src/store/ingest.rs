@@ -4,9 +4,11 @@ use std::sync::mpsc::{self, Receiver, Sender};
 
 use aryavarth::{Effect, Keyspace, WriteBatch};
 use aryavarth_topology::{Database, ELEMENTS};
-use aryavarth_values::{rdb, types};
+use aryavarth_values::catalog::{Entry, IfExists};
+use aryavarth_values::types;
 
 use super::Directory;
+use super::catalog::{self, Added};
 use super::division::{Root, divide};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -151,13 +153,13 @@ impl Ingest {
         }
     }
 
-    /// Adds a library of functions, or replaces the one with its name. No batch may be in flight.
-    /// Only a server checks it: it ignores libraries in its directory that cannot be loaded.
-    pub fn add_library(&mut self, code: &[u8]) -> Result<()> {
+    /// Adds an entry of the catalog. No batch may be in flight. Only a server checks it: it ignores
+    /// entries in its directory that cannot be loaded.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
         match self {
-            Ingest::Directory(ingest) => ingest.directory.add_library(code),
-            Ingest::Server(server) => server.restore_functions(rdb::encode_functions([code])),
-            Ingest::Cluster(cluster) => cluster.restore_functions(&rdb::encode_functions([code])),
+            Ingest::Directory(ingest) => catalog::add(&ingest.directory.store, entry, if_exists),
+            Ingest::Server(server) => server.add_entry(entry, if_exists),
+            Ingest::Cluster(cluster) => cluster.add_entry(entry, if_exists),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Commands use a [`Store`] and do not depend on its kind. Operations that only one of them
 //! supports are called on that variant.
 
+mod catalog;
 mod directory;
 mod division;
 mod ingest;
@@ -17,6 +18,7 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_values::types;
 
+pub use catalog::{Added, catalog_entries};
 pub use directory::{
     Directory, interrupt_changes, no_keyspace, refuse_half_replaced, saved_topology,
 };

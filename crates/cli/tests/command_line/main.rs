@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
 mod backups;
+mod catalog;
 mod crash;
 mod exits;
 mod failover;

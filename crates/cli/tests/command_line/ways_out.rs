@@ -123,12 +123,13 @@ fn await_info(client: &mut Connection, text: &str) {
     eventually(text, || shown(&run(client, "INFO")).contains(text));
 }
 
-/// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, and a function.
+/// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, a function and an index.
 fn fill(client: &mut Connection, size: Size) {
     let (count, padding) = (size as u64, if matches!(size, Size::Small) { 1 } else { 2000 });
     let text = |number: u64| format!("{number:0padding$}");
     let all = |word: &dyn Fn(u64) -> String| (1..=count).map(word).collect::<Vec<_>>().join(" ");
     client.call(&[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY.as_bytes()]);
+    run(client, "FT._RESTORE APPEND index 1 alias PREFIX 1 none: SCHEMA n TAG");
     for database in [3, 0].into_iter().skip(usize::from(matches!(size, Size::Huge))) {
         let mut lines = vec![
             format!("SELECT {database}"),
@@ -169,6 +170,7 @@ fn fill(client: &mut Connection, size: Size) {
 /// The answers to commands that show all data, by the command.
 fn contents(client: &mut Connection) -> BTreeMap<String, String> {
     let mut found = BTreeMap::from([("FCALL".into(), format!("{:?}", run(client, "FCALL one 0")))]);
+    found.insert("FT._DUMP".into(), shown(&run(client, "FT._DUMP")));
     for database in [3, 0] {
         run(client, &format!("SELECT {database}"));
         for key in items(run(client, "KEYS *")) {
@@ -257,6 +259,10 @@ fn follow(mut from: Node, to: &Place, write: fn(&mut Node)) {
 fn dump_and_restore(mut from: Node, to: &Place) {
     let (server, mut target, _) = serve(to);
     target.call(&[b"FUNCTION", b"RESTORE", &bytes(run(&mut from.client, "FUNCTION DUMP"))]);
+    for index in items(run(&mut from.client, "FT._DUMP")) {
+        let words: Vec<String> = items(index).iter().map(shown).collect();
+        run(&mut target, &format!("FT._RESTORE APPEND {}", words.join(" ")));
+    }
     for select in ["SELECT 3", "SELECT 0"] {
         run(&mut from.client, select);
         run(&mut target, select);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aryavarth_data::memory::Held;
 use aryavarth_topology::Database;
+use aryavarth_values::catalog::Entry;
 use parking_lot::Mutex;
 
 /// New data that is being loaded beside the old. Dropping this discards that data.
@@ -12,8 +13,8 @@ use parking_lot::Mutex;
 pub struct Staging {
     /// A random number that names the replacement in its mark.
     pub id: u64,
-    /// The code of the new libraries of functions.
-    pub libraries: Mutex<Vec<Vec<u8>>>,
+    /// The entries of the new catalog.
+    pub catalog: Mutex<Vec<Entry>>,
     /// The database in which the next `REPLACEDATA ADD` begins.
     pub database: Mutex<Database>,
     /// The bytes of `REPLACEDATA PART` that precede those of the next `ADD`.
@@ -36,9 +37,8 @@ pub struct Parts {
 
 impl Staging {
     pub fn new(id: u64) -> Staging {
-        let (libraries, database, parts, idle_since, bytes, longest, has_ended) =
-            Default::default();
-        Staging { id, libraries, database, parts, idle_since, bytes, longest, has_ended }
+        let (catalog, database, parts, idle_since, bytes, longest, has_ended) = Default::default();
+        Staging { id, catalog, database, parts, idle_since, bytes, longest, has_ended }
     }
 
     pub fn note_command(&self, bytes: usize) {

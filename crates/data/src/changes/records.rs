@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
 use aryavarth_resp::{Command, cmd};
+use aryavarth_values::catalog;
 use aryavarth_values::hash::{Fields, LATEST_DEADLINE};
 use aryavarth_values::rdb::{self, Object};
 use aryavarth_values::types::{self, ValueType};
@@ -131,11 +132,13 @@ fn without_field_deadlines(
     })
 }
 
-/// The command that replaces all libraries of functions by those of a dump, or by none.
-pub fn functions(dump: Option<&[u8]>) -> Command {
+/// The command that replaces the whole catalog of a replica, which may be a Redis.
+pub fn functions(entries: &[catalog::Entry]) -> Command {
     // `FUNCTION FLUSH` would keep the definitions of search indexes.
-    let none = aryavarth_values::rdb::encode_functions([]);
-    cmd("FUNCTION").arg("RESTORE").arg(dump.unwrap_or(&none)).arg("FLUSH")
+    cmd("FUNCTION")
+        .arg("RESTORE")
+        .arg(aryavarth_values::rdb::encode_functions(entries))
+        .arg("FLUSH")
 }
 
 /// Calls `take` with the record of `key` after all writes of a queue. `None` if there is no such key at `now`.

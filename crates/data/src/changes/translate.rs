@@ -15,6 +15,7 @@ use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, WriteBatch};
 use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_topology::{ELEMENTS, is_staged};
+use aryavarth_values::catalog;
 use aryavarth_write_path::{Commands, Note};
 
 use super::backlog::Backlog;
@@ -71,8 +72,11 @@ fn add_record(
         return Some(());
     }
     if key == FUNCTIONS {
-        let dump = if let Effect::Set { value, .. } = effect { Some(value) } else { None };
-        changes.push((None, Cow::Owned(Commands::of(&records::functions(dump)))));
+        let entries = match effect {
+            Effect::Set { value, .. } => catalog::decode(value).ok()?,
+            Effect::Remove => Vec::new(),
+        };
+        changes.push((None, Cow::Owned(Commands::of(&records::functions(&entries)))));
     } else if !is_reserved(key) {
         let commands = records::whole(store, key, effect)?;
         changes.push((Some(keyspace), Cow::Owned(commands)));
@@ -88,8 +92,13 @@ pub fn append(
     selected: &mut Option<KeyspaceNumber>,
     backlog: &mut Backlog,
 ) -> Option<()> {
-    let are_several = changes.iter().map(|(_, commands)| commands.count).sum::<usize>() > 1;
-    for (number, (keyspace, commands)) in changes.iter().enumerate() {
+    // A replica refuses `FUNCTION RESTORE` in a transaction, so the catalog comes first, as in a span.
+    for (_, commands) in changes.iter().filter(|(keyspace, _)| keyspace.is_none()) {
+        backlog.append(&commands.packed);
+    }
+    let of_keys = || changes.iter().filter(|(keyspace, _)| keyspace.is_some());
+    let are_several = of_keys().map(|(_, commands)| commands.count).sum::<usize>() > 1;
+    for (number, (keyspace, commands)) in of_keys().enumerate() {
         if let Some(keyspace) = keyspace.filter(|keyspace| Some(*keyspace) != *selected) {
             let database = databases.of_keyspace(keyspace)?;
             backlog.append(&cmd("SELECT").number(database.0.into()).packed());

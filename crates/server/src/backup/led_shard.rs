@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_backup::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
-use aryavarth_data::changes::{Change, Page, Position, Query, ReadError, Start, records};
+use aryavarth_data::changes::{Change, Page, Position, Query, ReadError, Start};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId};
+use aryavarth_values::catalog;
 use aryavarth_write_path::{QueueId, QueueIds};
 
 use super::{history, settings_of_data, time_of_store};
@@ -100,7 +101,7 @@ impl<'s> LedShard<'s> {
             return Err(self.failed("it was split"));
         }
         self.make_durable()?;
-        pieces.add(0, records::functions(dump.libraries.as_deref()).packed())?;
+        pieces.add(0, catalog::replacing_command(&dump.catalog).packed())?;
         let mut add =
             |database: Database, command: Command| match self.server.data.shutdown.is_closing() {
                 true => Err(io::Error::other("the server stops")),
@@ -172,9 +173,9 @@ impl Shard for LedShard<'_> {
     }
 
     fn functions(&self) -> Result<Vec<u8>> {
-        let libraries = self.server.scripting.functions.libraries(&self.server.data);
-        let dump = libraries.map_err(|error| self.failed(error))?.dump();
-        Ok(records::functions(Some(&dump)).packed())
+        let current = self.server.catalog.current(&self.server.data);
+        let entries = current.map_err(|error| self.failed(error))?.usable_entries();
+        Ok(catalog::replacing_command(&entries).packed())
     }
 
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {

@@ -20,7 +20,7 @@ use aryavarth_cluster::{NoBackup, ShardBackup};
 use aryavarth_connections::session::dump::{Next, ShardDump};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
-use aryavarth_values::dump::{ALL_SLOTS, library_commands};
+use aryavarth_values::dump::ALL_SLOTS;
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -134,9 +134,9 @@ fn read(
         }
         Ok(())
     };
-    // Functions belong to no shard, so the first one has them.
-    if let Some(payload) = dump.libraries.as_ref().filter(|_| slots.contains(&0)) {
-        library_commands(payload)?.into_iter().try_for_each(|it| add(Database::FIRST, it))?;
+    // The catalog belongs to no shard, so the first one has it.
+    if slots.contains(&0) {
+        dump.catalog.iter().try_for_each(|entry| add(Database::FIRST, entry.command()))?;
     }
     let keys = dump.commands(slots, &mut add)?;
     send(part)?;

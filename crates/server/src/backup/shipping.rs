@@ -31,7 +31,7 @@ struct Shipping {
 
 pub(super) fn write_logs(destination: &Destination, server: &Server) {
     let (mut logs, mut round) = (BTreeMap::<ShardId, Shipping>::new(), 0);
-    let mut known_libraries = None;
+    let mut known_catalog = None;
     loop {
         let is_last = server.data.shutdown.is_requested_within(TICK);
         // In a cluster, the next leaders continue.
@@ -40,11 +40,11 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
         }
         forget_lost_shards(&server.backups, server.cluster.as_deref());
         // Functions get the time of the part that they are written with, so that one is due at once.
-        let libraries = server.scripting.functions.libraries(&server.data).ok();
-        if libraries.as_ref().map(Arc::as_ptr) != known_libraries.as_ref().map(Arc::as_ptr) {
+        let catalog = server.catalog.current(&server.data).ok();
+        if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
             logs.entry(ShardId(1)).or_default().due = Duration::ZERO;
         }
-        known_libraries = libraries;
+        known_catalog = catalog;
         for shard in LedShard::all(server) {
             let shipping = logs.entry(shard.id).or_default();
             if (shipping.term, &shipping.history) != (shard.term, &shard.history) {

@@ -153,7 +153,7 @@ impl<'d> Applier<'d> {
 pub(crate) fn command_for(item: Item) -> Result<Command, String> {
     match item {
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
-        Item::Library(code) => Ok(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)),
+        Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
         Item::Entry(entry) => restore(*entry),
         Item::Unsupported(data @ Unsupported::SearchIndexes(_)) => Err(format!(
             "a file cannot bring {data}; `aryavarth migrate` takes indexes from a running Redis"

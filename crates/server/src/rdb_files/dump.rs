@@ -9,6 +9,7 @@ use aryavarth_data::error::CommandError;
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::Command;
 use aryavarth_topology::Database;
+use aryavarth_values::catalog;
 use aryavarth_values::dump::{ALL_SLOTS, Key, Reader};
 use aryavarth_values::rdb::{Format, RdbWriter};
 use aryavarth_values::types::is_module;
@@ -25,8 +26,7 @@ pub(crate) struct Dump {
     reader: Reader,
     /// `SWAPDB` changes these pairs later.
     pub databases: Vec<(Database, Keyspace)>,
-    /// As `FUNCTION DUMP` replies.
-    pub libraries: Option<Vec<u8>>,
+    pub catalog: Vec<catalog::Entry>,
     /// The last write that the dump has.
     pub sequence: Sequence,
     /// What the reader reads with [`Basis::Copy`].
@@ -90,10 +90,7 @@ impl Dump {
                 sequence: server.data.store.last_version(),
                 reader: Reader::new(&server.data.store)?,
                 databases: server.data.databases.all().map(keyspace).collect(),
-                libraries: server
-                    .scripting
-                    .functions
-                    .for_snapshot(&server.data, &server.primary)?,
+                catalog: server.catalog.for_snapshot(&server.data, &server.primary)?,
                 copy: None,
             };
             Ok((dump, observed))
@@ -171,9 +168,7 @@ impl Dump {
     ) -> io::Result<Written> {
         let settings = [&[("redis-ver", REDIS_VERSION), ("redis-bits", "64")], settings].concat();
         let (mut writer, mut keys) = (RdbWriter::begin(to, format, &settings)?, 0);
-        if let Some(libraries) = &self.libraries {
-            writer.libraries(libraries)?;
-        }
+        writer.catalog(&self.catalog)?;
         for (database, keyspace) in &self.databases {
             for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {
                 // The reader may have fewer databases, so empty ones are left out.

@@ -9,14 +9,15 @@ use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, cmd};
 use aryavarth_topology::Database;
-use aryavarth_values::integer;
+use aryavarth_values::catalog::Entry;
+use aryavarth_values::{integer, rdb};
 use aryavarth_write_path::Commands;
 
 use super::mark::{self, Mark, Phase};
 use super::step::InPhase;
+use crate::catalog::{check_size, index_of_arguments};
 use crate::proxy::replay;
 use crate::rdb_files::{Applier, Refused};
-use crate::scripting::functions::MAX_BYTES;
 use crate::server::Server;
 
 pub(crate) struct Loader<'s> {
@@ -53,8 +54,8 @@ impl<'s> Loader<'s> {
         })
     }
 
-    /// Adds encoded commands: `SELECT`, `FUNCTION LOAD`, and writes of keys in the selected database. `offset` is
-    /// their place in a file or stream.
+    /// Adds encoded commands: `SELECT`, `FUNCTION LOAD`, `FT._RESTORE`, and writes of keys in the selected
+    /// database. `offset` is their place in a file or stream.
     ///
     /// # Errors
     /// If one is malformed or of another kind.
@@ -77,7 +78,10 @@ impl<'s> Loader<'s> {
         match spec.map(|spec| (spec.full_name, spec)) {
             Some(("select", _)) if words.len() == 2 => self.select(&words[1], offset),
             Some(("function|load", _)) if words.len() > 2 => {
-                self.add_library(&words[words.len() - 1])
+                self.add_entry(rdb::entry_of_library(words[words.len() - 1].to_vec()))
+            }
+            Some(("ft._restore", _)) if words.len() > 2 => {
+                self.add_entry(index_of_arguments(words.from(2))?)
             }
             Some((_, spec)) if only_writes_keys(spec, words) => {
                 self.staging.note_command(packed.len());
@@ -107,16 +111,13 @@ impl<'s> Loader<'s> {
         Ok(())
     }
 
-    fn add_library(&self, code: &[u8]) -> CommandResult {
-        let mut libraries = self.staging.libraries.lock();
+    fn add_entry(&self, entry: Entry) -> CommandResult {
+        let mut entries = self.staging.catalog.lock();
         // Each master of a Redis Cluster sends all libraries.
-        if libraries.iter().any(|known| known == code) {
-            return Ok(());
+        if !entries.contains(&entry) {
+            check_size(entries.iter().chain([&entry]))?;
+            entries.push(entry);
         }
-        if libraries.iter().map(Vec::len).sum::<usize>() + code.len() > MAX_BYTES {
-            return Err(CommandError::text("ERR the libraries of the new data exceed 16 MiB"));
-        }
-        libraries.push(code.to_vec());
         Ok(())
     }
 

@@ -28,13 +28,13 @@ pub(super) struct Mark {
     pub phase: Phase,
     /// The node that loads the new data; 0 on a single server.
     pub owner: NodeId,
-    /// From the commit on: the new libraries, as `FUNCTION DUMP` replies.
-    pub libraries: Vec<u8>,
+    /// From the commit on: the stored form of the new catalog.
+    pub catalog: Vec<u8>,
 }
 
 impl Mark {
     pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
-        Mark { id: staging.id, phase, owner: this_node(cluster), libraries: Vec::new() }
+        Mark { id: staging.id, phase, owner: this_node(cluster), catalog: Vec::new() }
     }
 
     /// The mark as far as this node knows it. `None` unless a replacement is running.
@@ -51,7 +51,7 @@ impl Mark {
     }
 
     pub fn text(&self) -> String {
-        format!("{} {} {}", self.name(), self.owner.0, BASE64.encode(&self.libraries))
+        format!("{} {} {}", self.name(), self.owner.0, BASE64.encode(&self.catalog))
     }
 
     fn parse(text: &str) -> Option<Mark> {
@@ -60,7 +60,7 @@ impl Mark {
             phase: Phase::of_mark(text.as_bytes())?,
             id: words.next()?.parse().ok()?,
             owner: NodeId(words.next()?.parse().ok()?),
-            libraries: BASE64.decode(words.next()?).ok()?,
+            catalog: BASE64.decode(words.next()?).ok()?,
         })
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
             mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
         }
         None if data.databases.all_staged().is_empty() => return Ok(()),
-        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), libraries: Vec::new() },
+        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Vec::new() },
     };
     *loading.stored_mark.lock() = Some(mark.text());
     Ok(())
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn a_mark_is_read_as_it_was_written() {
-        for (phase, libraries) in Phase::ALL.into_iter().zip([vec![], vec![0, 1]].iter().cycle()) {
-            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), libraries: libraries.clone() };
+        for (phase, catalog) in Phase::ALL.into_iter().zip([vec![], vec![0, 1]].iter().cycle()) {
+            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), catalog: catalog.clone() };
             assert_eq!(Mark::parse(&mark.text()), Some(mark));
         }
         for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 ", "moving 1 2 !"] {

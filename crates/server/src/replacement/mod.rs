@@ -30,11 +30,12 @@ use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::{Database, MAX_SETTING_VALUE};
+use aryavarth_values::catalog::IfExists;
 
 pub(crate) use self::loader::Loader;
 use self::mark::{Mark, Phase};
+use crate::catalog::Catalog;
 use crate::loading::Loading;
-use crate::scripting::functions::Libraries;
 use crate::server::Server;
 
 /// Interval between checks of the mark.
@@ -121,11 +122,11 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
         return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
     }
     let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
-    let libraries = compile(&server.config, staging)?.dump();
-    let new = Mark { phase: Phase::Removing, libraries, ..old.clone() };
+    let catalog = compile(&server.config, staging)?.to_stored()?;
+    let new = Mark { phase: Phase::Removing, catalog, ..old.clone() };
     if server.cluster.is_some() && new.text().len() > MAX_SETTING_VALUE {
         return Err(CommandError::text(
-            "ERR the libraries of the new data are too long for a cluster",
+            "ERR the functions and indexes of the new data are too long for a cluster",
         ));
     }
     check_room(&server.data, staging)?;
@@ -152,17 +153,17 @@ fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     )))
 }
 
-fn compile(config: &LiveConfig, staging: &Staging) -> Result<Libraries, CommandError> {
-    let mut libraries = Libraries::default();
-    for code in staging.libraries.lock().iter() {
-        match libraries.add(config, code, true) {
+fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandError> {
+    let mut catalog = Catalog::default();
+    for entry in staging.catalog.lock().iter() {
+        match catalog.add(config, entry, IfExists::Replace) {
             Err(error) if config.current().skip_unreadable == Switch::Yes => {
-                tracing::warn!(%error, "skipped: a library of functions");
+                tracing::warn!(%error, "skipped: a library or an index");
             }
             outcome => outcome?,
         }
     }
-    Ok(libraries)
+    Ok(catalog)
 }
 
 /// Discards the staged data. Returns when clients can write again.

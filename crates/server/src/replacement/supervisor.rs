@@ -15,9 +15,9 @@ use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};
 use super::{TICK, await_propagation, step};
+use crate::catalog::Catalog;
 use crate::loading::Loading;
 use crate::proxy::replicated::SHARD;
-use crate::scripting::functions::Libraries;
 use crate::server::Server;
 
 /// Interval between checks while no data is replaced.
@@ -82,9 +82,9 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         }
         Phase::Moving => {
             step::run_everywhere(server, mark)?;
-            server.scripting.functions.change(&server.data, &server.primary, |libraries| {
+            server.catalog.change(&server.data, &server.primary, |catalog| {
                 mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
-                *libraries = Libraries::restore(&server.config, &mark.libraries)?;
+                *catalog = Catalog::of_stored(&server.config, &mark.catalog)?;
                 Ok(())
             })?;
             tracing::info!(seconds = server.loading.seconds(), "data replaced");

@@ -1,28 +1,20 @@
 //! The libraries of functions. Each thread loads a library when it first needs it.
-//!
-//! The definition of a search index is stored as a library, too. Only dumps show it as one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_indexer::Definition;
 use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
-use aryavarth_values::rdb;
+use aryavarth_values::catalog::{Entry, IfExists};
 
 use super::with_interpreter;
 
-/// Maximum size of all libraries, in bytes. In a cluster, the topology has a lower limit.
-pub(crate) const MAX_BYTES: usize = 16 << 20;
-/// Each write is compared with the prefixes of all indexes.
-const MAX_INDEXES: usize = 512;
-const TOO_MANY_INDEXES: CommandError =
-    CommandError::text("ERR the limit of 512 indexes and aliases is exceeded");
-pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
+/// Maximum size of a block of memory that a library allocates while it is loaded, in bytes.
+const LONGEST_BLOCK: usize = 16 << 20;
 /// The CPU time that a library may use while it is loaded. Waiting for a CPU does not
 /// count: an accepted library must load again on a busy machine, in each thread and at each start.
 const LOADING_TIME: Duration = Duration::from_millis(500);
@@ -34,13 +26,12 @@ pub(crate) struct Loaded {
     pub functions: Vec<FunctionInfo>,
 }
 
-/// All libraries and all definitions of indexes, by name.
+/// All libraries, by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     loaded: BTreeMap<String, Arc<Loaded>>,
     /// The code of stored libraries that could not be loaded, perhaps only for lack of time.
-    unloaded: BTreeMap<String, Vec<u8>>,
-    pub indexes: BTreeMap<Vec<u8>, Arc<Definition>>,
+    unloaded: BTreeMap<String, Library>,
 }
 
 impl Libraries {
@@ -71,22 +62,11 @@ impl Libraries {
     ///
     /// # Errors
     /// If it cannot be loaded, or a name is taken.
-    pub fn add(&mut self, config: &LiveConfig, code: &[u8], replaces: bool) -> CommandResult {
-        if Definition::is_library(code) {
-            let definition = Definition::of_library(code).map_err(CommandError::because)?;
-            return match self.indexes.get(&definition.name) {
-                Some(known) if !replaces && known.id != definition.id => Err(INDEX_EXISTS),
-                Some(known) if !replaces => {
-                    let aliases = &known.aliases | &definition.aliases;
-                    self.add_index(Definition { aliases, ..definition })
-                }
-                _ => self.add_index(definition),
-            };
-        }
+    pub fn add(&mut self, config: &LiveConfig, code: &[u8], if_exists: IfExists) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
         let old = self.loaded.remove(&name);
-        if old.is_some() && !replaces {
+        if old.is_some() && if_exists == IfExists::Refuse {
             return Err(CommandError::because(format!("Library '{name}' already exists")));
         }
         let loaded = load(config, library)?;
@@ -105,77 +85,19 @@ impl Libraries {
         self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
     }
 
-    /// Removes all libraries, but no index.
-    pub fn clear(&mut self) {
-        self.loaded.clear();
-        self.unloaded.clear();
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.loaded.is_empty() && self.unloaded.is_empty() && self.indexes.is_empty()
-    }
-
-    /// The index with this name or alias.
-    pub fn find_index(&self, name: &[u8]) -> Option<&Arc<Definition>> {
-        self.indexes
-            .get(name)
-            .or_else(|| self.indexes.values().find(|it| it.aliases.contains(name)))
-    }
-
-    /// Adds an index, or replaces the one with its name.
-    pub fn add_index(&mut self, definition: Definition) -> CommandResult {
-        self.indexes.insert(definition.name.clone(), Arc::new(definition));
-        self.check_indexes()
-    }
-
-    pub fn check_indexes(&self) -> CommandResult {
-        let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
-        if names > MAX_INDEXES { Err(TOO_MANY_INDEXES) } else { Ok(()) }
-    }
-
-    /// The names and aliases that several indexes have.
-    pub fn ambiguous_names(&self) -> BTreeSet<&[u8]> {
-        let mut seen = BTreeSet::new();
-        let names = self.indexes.values().flat_map(|it| it.aliases.iter().chain([&it.name]));
-        names.map(Vec::as_slice).filter(|name| !seen.insert(*name)).collect()
-    }
-
-    /// The bytes of `FUNCTION DUMP`.
-    pub fn dump(&self) -> Vec<u8> {
-        self.dump_with(&BTreeMap::new())
-    }
-
-    /// The bytes to store. A change keeps the libraries that could not be loaded.
-    pub fn to_stored(&self) -> Vec<u8> {
-        self.dump_with(&self.unloaded)
-    }
-
-    fn dump_with(&self, others: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
-        let indexes: Vec<Vec<u8>> = self.indexes.values().map(|it| it.to_library()).collect();
-        let libraries = self.iter().map(|loaded| loaded.library.code());
-        rdb::encode_functions(
-            libraries.chain(indexes.iter().chain(others.values()).map(Vec::as_slice)),
-        )
-    }
-
-    /// Reads stored libraries. Those that cannot be loaded stay stored, but have no functions.
-    ///
-    /// # Errors
-    /// If the payload is corrupt.
-    pub fn restore(config: &LiveConfig, payload: &[u8]) -> Result<Libraries, CommandError> {
-        let codes = rdb::decode_functions(payload, MAX_BYTES).map_err(CommandError::because)?;
-        let mut libraries = Libraries::default();
-        for code in codes {
-            if let Err(error) = libraries.add(config, &code, true) {
-                tracing::error!(%error, "a library of functions cannot be loaded");
-                if let Ok(library) = Library::new(&code)
-                    && !Definition::is_library(&code)
-                {
-                    libraries.unloaded.insert(library.name().to_owned(), library.code().to_vec());
-                }
-            }
+    /// Keeps a stored library that cannot be loaded. It has no functions.
+    pub fn keep_unloaded(&mut self, code: &[u8]) {
+        if let Ok(library) = Library::new(code) {
+            self.unloaded.insert(library.name().to_owned(), library);
         }
-        Ok(libraries)
+    }
+
+    pub fn loaded_entries(&self) -> impl Iterator<Item = Entry> {
+        self.iter().map(|loaded| Entry::Library(loaded.library.code().to_vec()))
+    }
+
+    pub fn unloaded_entries(&self) -> impl Iterator<Item = Entry> {
+        self.unloaded.values().map(|library| Entry::Library(library.code().to_vec()))
     }
 }
 
@@ -240,7 +162,7 @@ impl Host for LoadingHost {
     }
 
     fn longest_block(&self) -> usize {
-        MAX_BYTES
+        LONGEST_BLOCK
     }
 
     fn random(&self) -> &Random {

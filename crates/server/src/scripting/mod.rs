@@ -8,7 +8,6 @@
 //! | `cache` | the scripts that clients can run by their hash |
 
 pub(crate) mod cache;
-pub(crate) mod function_store;
 pub(crate) mod functions;
 pub(crate) mod running;
 
@@ -21,7 +20,6 @@ use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
 use self::cache::{Reason, ScriptCache};
-use self::function_store::FunctionStore;
 use self::running::RunningScripts;
 
 /// Stack size of threads that run scripts: JSON may be nested 1000 levels deep.
@@ -41,8 +39,6 @@ thread_local! {
 pub struct Scripting {
     scripts: RwLock<ScriptCache>,
     pub(crate) running: RunningScripts,
-    /// The libraries of functions, with the definitions of search indexes.
-    pub(crate) functions: FunctionStore,
     /// The numbers of `math.random`.
     pub(crate) random: Random,
 }

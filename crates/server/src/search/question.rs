@@ -18,6 +18,7 @@ use aryavarth_indexer::{Call, Definition, Running, command_error};
 use aryavarth_resp::{Args, Command, OwnedRequest, Reply, Value, cmd};
 use aryavarth_search::{Defaults, Found, Host, Part, Request};
 use aryavarth_topology::Database;
+use aryavarth_values::catalog;
 
 use super::call::call_of;
 use crate::proxy::replay::{Duty, Leaders};
@@ -156,7 +157,8 @@ pub(crate) fn ask_shards(
     host: &dyn Host,
 ) -> Result<Option<Vec<Value>>, CommandError> {
     let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
-    let start = cmd("FT._PART").arg(definition.to_library()).number(words.len() as u64);
+    let entry = catalog::encode(&[catalog::Entry::Index(definition.to_entry())]);
+    let start = cmd("FT._PART").arg(entry).number(words.len() as u64);
     let (command, deadline) =
         (words.iter().fold(start, Command::arg), clock::monotonic() + LEADER_TIMEOUT);
     loop {

@@ -26,6 +26,7 @@ use super::data_host::DataHost;
 use super::instance::Instance;
 use super::{LogState, Server, users};
 use crate::backup::state::BackupProgress;
+use crate::catalog::CatalogStore;
 use crate::cluster_wide::SharedState;
 use crate::consumers::Consumers;
 use crate::error::{Error, Result};
@@ -117,6 +118,7 @@ pub(crate) fn build(
         parked_watches: Default::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
+        catalog: CatalogStore::default(),
         search,
         tls,
         logging: OnceLock::new(),

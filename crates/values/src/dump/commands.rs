@@ -11,15 +11,6 @@ use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 /// Takes the next command.
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
 
-/// The commands that load the libraries of a payload of `FUNCTION DUMP`.
-///
-/// # Errors
-/// If the payload is malformed.
-pub fn library_commands(payload: &[u8]) -> io::Result<Vec<Command>> {
-    let codes = rdb::decode_functions(payload, usize::MAX).map_err(|_| malformed())?;
-    Ok(codes.iter().map(|code| cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)).collect())
-}
-
 impl Key<'_> {
     /// Calls `add` with the commands that create the key, whatever it had before. The key is the first
     /// argument of each, and deadlines are absolute.

@@ -24,6 +24,7 @@
 mod crc64;
 mod file;
 mod functions;
+mod library;
 mod listpack;
 mod lzf;
 pub(crate) mod module;
@@ -35,7 +36,8 @@ mod write;
 mod ziplist;
 
 pub use file::{Entry, Item, RdbError, RdbReader, RdbWriter, Unsupported, Value, is_rdb_file};
-pub use functions::{add_function_library, decode_functions, encode_functions};
+pub use functions::{decode_functions, encode_functions};
+pub use library::entry_of_library;
 pub use module::{ModuleField, ModuleReader};
 pub use object::{
     Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,

@@ -4,7 +4,7 @@ use std::io;
 
 use aryavarth::{Keyspace, KvStore};
 use aryavarth_topology::reserved::FUNCTIONS;
-use aryavarth_values::dump::{Reader, library_commands};
+use aryavarth_values::dump::Reader;
 use aryavarth_values::types::ValueType;
 
 use crate::commands::export::losses::Losses;
@@ -53,9 +53,8 @@ impl StoreCommands {
 
     /// Calls `add` with each database and packed command. Returns the number of keys.
     pub fn visit(&self, add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>) -> Result<u64> {
-        if let Some(payload) = self.store.get(FUNCTIONS)? {
-            let commands = library_commands(&payload).map_err(dump_failure)?;
-            commands.iter().try_for_each(|command| add(0, command.packed()))?;
+        for entry in crate::store::catalog_entries(self.store.get(FUNCTIONS)?)? {
+            add(0, entry.command().packed())?;
         }
         let (reader, mut keys) = (Reader::new(&self.store)?, 0);
         for (database, keyspace) in &self.databases {

@@ -19,8 +19,8 @@ pub struct Losses {
     pub unknown_types: u64,
     /// Streams with idempotent producers, in an RDB file for an older release.
     pub producers: u64,
-    /// Whether the server has refused to show its functions, or the copy of a node lacks them.
-    pub unread_libraries: bool,
+    /// Why the functions or the indexes cannot be read.
+    pub unread_catalog: Option<String>,
     /// In `rdb-7.0`, or if the first ones were set during the export of a server.
     pub field_deadlines: u64,
     // What only `tsv` and `lines` lose.
@@ -62,7 +62,7 @@ impl Losses {
         let lost =
             lost.map(|(count, of, thing, rest)| format!("{of}{}{rest}", counted(count, thing)));
         let unread =
-            self.unread_libraries.then(|| "any functions, which cannot be read here".into());
+            self.unread_catalog.iter().map(|why| format!("any functions or indexes ({why})"));
         let lost = lost.chain(unread).collect::<Vec<_>>().join(", ");
         match on_loss {
             _ if lost.is_empty() => {}

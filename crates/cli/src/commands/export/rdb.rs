@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use aryavarth::UnixMillis;
+use aryavarth_values::catalog::Entry;
 use aryavarth_values::dump::{Key, Reader, Value};
 use aryavarth_values::rdb::{Format, RdbWriter};
 use aryavarth_values::types::{self, ValueType};
@@ -23,6 +24,7 @@ type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 /// all data, up to `newest`.
 pub fn write(
     source: &mut Source,
+    entries: &[Entry],
     target: &mut Target<'_>,
     newest: Format,
     corruption: &mut Corruption,
@@ -32,9 +34,7 @@ pub fn write(
     let seconds = (now().0 / 1000).to_string();
     let settings = [("redis-bits", "64"), ("ctime", &seconds)];
     let mut writer = RdbWriter::begin(Sink(target), format, &settings).map_err(failure)?;
-    if let Some(libraries) = source.libraries(corruption, lost)? {
-        writer.libraries(&libraries).map_err(failure)?;
-    }
+    writer.catalog(entries).map_err(failure)?;
     let written = match source {
         Source::Directory(directory, _) => {
             write_directory(directory, &mut writer, corruption, lost)?

@@ -3,6 +3,7 @@
 use aryavarth::{Error, Keyspace, KvStore};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
+use aryavarth_values::catalog::Entry;
 
 use super::losses::Losses;
 use super::{Corruption, OnCorruption};
@@ -12,7 +13,9 @@ use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
 use crate::remote::RemoteStore;
 use crate::spelling::from_base64;
-use crate::store::{Detail, Directory, Flow, Query, Record, Span, is_of_cluster, saved_topology};
+use crate::store::{
+    Detail, Directory, Flow, Query, Record, Span, catalog_entries, is_of_cluster, saved_topology,
+};
 
 /// Number of records between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
@@ -75,28 +78,32 @@ impl Source {
         }
     }
 
-    /// The libraries of functions, as `FUNCTION DUMP` returns them.
-    pub fn libraries(
+    /// The entries of the catalog that are exported. Indexes belong to database 0, and libraries to
+    /// no database.
+    pub fn catalog(
         &mut self,
+        context: &Context,
         corruption: &mut Corruption,
         lost: &mut Losses,
-    ) -> Result<Option<Vec<u8>>> {
-        match self {
-            Source::Directory(directory, _) if directory.is_named => Ok(None),
+    ) -> Result<Vec<Entry>> {
+        let stored = match self {
+            _ if !context.has_first_database() => None,
+            Source::Server(server) => return catalog_of_server(server, lost),
             Source::Directory(directory, _) if is_of_cluster(&directory.store) => {
-                let libraries = libraries_of_node(&directory.store);
-                lost.unread_libraries = libraries.is_none();
-                Ok(libraries.flatten())
+                let stored = catalog_of_node(&directory.store);
+                if stored.is_none() {
+                    lost.unread_catalog = Some("the node has no copy of the topology".into());
+                }
+                stored.flatten()
             }
             Source::Directory(directory, _) => directory
                 .store
                 .get(FUNCTIONS)
-                .or_else(|it| corruption.leave_out_one(it).map(|()| None)),
-            Source::Server(server) => server.functions().or_else(|failure| {
-                lost.unread_libraries = failure.is(Exit::Refused);
-                if lost.unread_libraries { Ok(None) } else { Err(failure) }
-            }),
-        }
+                .or_else(|it| corruption.leave_out_one(it).map(|()| None))?,
+        };
+        let mut entries = catalog_entries(stored)?;
+        entries.retain(|entry| entry.is_index() || !self.is_part());
+        Ok(entries)
     }
 
     /// Calls `each` with the database and the record of each key, a database after the other.
@@ -133,8 +140,21 @@ impl Source {
     }
 }
 
-/// A cluster has its libraries in the topology. `None` if the node has no copy of that.
-fn libraries_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
+fn catalog_of_server(server: &mut RemoteStore, lost: &mut Losses) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for read in [RemoteStore::libraries, RemoteStore::indexes] {
+        match read(server) {
+            Err(Failure::Reported { exit: Exit::Refused, message, .. }) => {
+                lost.unread_catalog = Some(message)
+            }
+            read => entries.extend(read?),
+        }
+    }
+    Ok(entries)
+}
+
+/// A cluster has its catalog in the topology. `None` if the node has no copy of that.
+fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
     match saved_topology(store)?.settings().get(FUNCTIONS_SETTING) {
         Some(text) => from_base64(text.clone()).ok().map(Some),
         None => Some(None),

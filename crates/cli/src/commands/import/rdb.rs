@@ -9,11 +9,12 @@ use std::path::Path;
 use aryavarth::UnixMillis;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_values::glob::Pattern;
-use aryavarth_values::rdb::{Entry, Item, RdbError, RdbReader, Value};
+use aryavarth_values::rdb::{Entry, Item, RdbError, RdbReader, Value, entry_of_library};
 use aryavarth_values::types;
 use serde_json::json;
 
 use crate::arguments::Import;
+use crate::commands::definitions::Definitions;
 use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
 use crate::commands::skipped::{OnSkipped, Skipped};
 use crate::commands::{Context, Location, import};
@@ -52,7 +53,7 @@ pub fn run(
         skipped: Skipped::default(),
         pattern,
         databases: Databases::new(arguments, context),
-        style,
+        definitions: Definitions::new(arguments, arguments.db, context, style),
     };
     let read = loader.load(first, rdb, length, &fail);
     let mut skipped = loader.skipped;
@@ -129,7 +130,7 @@ struct Loader<'f, 'o> {
     skipped: Skipped,
     pattern: Option<Pattern>,
     databases: Databases,
-    style: Style,
+    definitions: Definitions,
 }
 
 impl Loader<'_, '_> {
@@ -147,7 +148,8 @@ impl Loader<'_, '_> {
             match item {
                 Item::Database(number) => is_wanted = self.databases.select(number, self.filler)?,
                 Item::Library(code) => {
-                    self.skipped.store_library(&code, self.filler, self.style)?;
+                    let entry = entry_of_library(code);
+                    self.skipped.store_entry(&entry, &mut self.definitions, self.filler)?;
                 }
                 Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
                     self.store(*entry)?

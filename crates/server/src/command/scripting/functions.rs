@@ -11,12 +11,13 @@ use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_indexer::Definition;
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
+use aryavarth_values::catalog::{self, Entry, IfExists};
 use aryavarth_values::{glob, integer, rdb};
 
 use super::{FLAGS, check_count};
+use crate::catalog::Catalog;
 use crate::command::Command;
 use crate::command::registry::RESOLVER;
 use crate::run::ServerContext;
@@ -156,7 +157,7 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
 fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let libraries = libraries(cx)?;
+    let libraries = &current(cx)?.libraries;
     let (library, number) =
         libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
     let keys = integer::parse_i64(&args[2])
@@ -165,21 +166,21 @@ fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
 }
 
-fn libraries(cx: &ServerContext<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
-    cx.server().scripting.functions.libraries(&cx.server().data)
+fn current(cx: &ServerContext<'_, '_>) -> Result<Arc<Catalog>, CommandError> {
+    cx.server().catalog.current(&cx.server().data)
 }
 
 /// Changes the libraries on another thread, while the connection waits.
 fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
-    change: impl Fn(&Server, &mut Libraries) -> CommandResult + Send + 'static,
+    change: impl Fn(&Server, &mut Catalog) -> CommandResult + Send + 'static,
     name: Option<String>,
 ) -> CommandResult {
     let permissions = Permissions::of(cx);
     cx.offload(reply, move |server, reply| {
-        let change = |all: &mut Libraries| permissions.guard(all, |all| change(server, all));
-        server.scripting.functions.change(&server.data, &server.primary, change)?;
+        let change = |all: &mut Catalog| permissions.guard_entries(all, |all| change(server, all));
+        server.catalog.change(&server.data, &server.primary, change)?;
         match name {
             Some(name) => reply.bulk(name.as_bytes()),
             None => reply.ok(),
@@ -195,16 +196,15 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let unknown = String::from_utf8_lossy(&args[unknown]);
         return Err(CommandError::because(format!("Unknown option given: {unknown}")));
     }
-    let (code, replaces) = (args[last].to_vec(), last > 2);
+    let code = args[last].to_vec();
+    let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
     let library = Library::new(&code).map_err(CommandError::because)?;
     let name = library.name().to_owned();
-    let add = move |server: &Server, libraries: &mut Libraries| {
+    let add = move |server: &Server, catalog: &mut Catalog| {
         check_not_closing(&server.data)?;
-        libraries.add(
-            &server.config,
-            &code,
-            replaces || is_repeated(&server.data, libraries, &code),
-        )
+        let entry = rdb::entry_of_library(code.clone());
+        let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
+        catalog.add(&server.config, &entry, if_exists)
     };
     change(cx, reply, add, Some(name))
 }
@@ -217,16 +217,18 @@ fn check_not_closing(data: &Data) -> CommandResult {
     }
 }
 
-/// Whether a client may have sent this library to another master first.
-fn is_repeated(data: &Data, libraries: &Libraries, code: &[u8]) -> bool {
-    data.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
+/// A client may have sent the same library to another master first.
+fn policy(data: &Data, libraries: &Libraries, entry: &Entry, wanted: IfExists) -> IfExists {
+    let Entry::Library(code) = entry else { return wanted };
+    let is_repeated = data.is_sharded() && libraries.iter().any(|it| it.library.code() == code);
+    if is_repeated { IfExists::Replace } else { wanted }
 }
 
 /// `FUNCTION DELETE library`
 fn delete(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let name = String::from_utf8_lossy(&args[2]).into_owned();
-    let remove = move |server: &Server, libraries: &mut Libraries| {
-        let removed = libraries.remove(&name) || server.data.is_sharded();
+    let remove = move |server: &Server, catalog: &mut Catalog| {
+        let removed = catalog.libraries.remove(&name) || server.data.is_sharded();
         if removed { Ok(()) } else { Err(CommandError::text("ERR Library not found")) }
     };
     change(cx, reply, remove, None)
@@ -237,8 +239,8 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if !is_flush_mode(args.from(2)) {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
-    let clear = |_: &Server, libraries: &mut Libraries| {
-        libraries.clear();
+    let clear = |_: &Server, catalog: &mut Catalog| {
+        catalog.libraries = Libraries::default();
         Ok::<_, CommandError>(())
     };
     change(cx, reply, clear, None)
@@ -261,7 +263,7 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         }
         number += 1;
     }
-    let libraries = libraries(cx)?;
+    let libraries = &current(cx)?.libraries;
     let is_shown = |loaded: &&Arc<Loaded>| {
         let name = loaded.library.name().to_ascii_lowercase();
         pattern.as_ref().is_none_or(|pattern| pattern.matches(name.as_bytes()))
@@ -291,8 +293,12 @@ fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
 
 /// `FUNCTION DUMP`
 fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.bulk(&libraries(cx)?.dump());
-    Ok(())
+    let catalog = current(cx)?;
+    cx.offload(reply, move |_, reply| {
+        let entries: Vec<Entry> = catalog.libraries.loaded_entries().collect();
+        reply.bulk(&rdb::encode_functions(&entries));
+        Ok(())
+    })
 }
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`
@@ -307,26 +313,33 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         ));
     }
     let longest = cx.server().config.hot().max_value_length();
-    let codes = rdb::decode_functions(&args[2], longest).map_err(CommandError::because)?;
-    // Backups and the stream for replicas have all indexes in the payload. A client means only functions.
-    let has_all_indexes = cx.session.sender.is_trusted();
-    let add = move |server: &Server, libraries: &mut Libraries| {
-        match (flushes, has_all_indexes) {
-            (true, true) => *libraries = Libraries::default(),
-            (true, false) => libraries.clear(),
+    let payload = args[2].to_vec();
+    // Backups and the stream for replicas bring the whole catalog. A client means only functions.
+    let is_whole = cx.session.sender.is_trusted();
+    let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
+    let add = move |server: &Server, catalog: &mut Catalog| {
+        let entries = if is_whole {
+            catalog::decode(&payload)
+        } else {
+            rdb::decode_functions(&payload, longest)
+        };
+        match (flushes, is_whole) {
+            (true, true) => *catalog = Catalog::default(),
+            (true, false) => catalog.libraries = Libraries::default(),
             (false, _) => {}
         }
-        for code in &codes {
-            let library = Library::new(code).map_err(CommandError::because)?;
-            let replaces = replaces
-                || flushes && Definition::is_library(code)
-                || is_repeated(&server.data, libraries, code);
-            if !replaces && libraries.has(library.name()) {
+        for entry in entries.map_err(CommandError::because)? {
+            let wanted = if flushes && entry.is_index() { IfExists::Replace } else { wanted };
+            let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
+            if let Entry::Library(code) = &entry {
+                let library = Library::new(code).map_err(CommandError::because)?;
                 let name = library.name();
-                return Err(CommandError::because(format!("Library {name} already exists")));
+                if if_exists == IfExists::Refuse && catalog.libraries.has(name) {
+                    return Err(CommandError::because(format!("Library {name} already exists")));
+                }
             }
             check_not_closing(&server.data)?;
-            libraries.add(&server.config, code, replaces)?;
+            catalog.add(&server.config, &entry, if_exists)?;
         }
         Ok(())
     };
@@ -335,7 +348,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 
 /// `FUNCTION STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let libraries = libraries(cx)?;
+    let libraries = &current(cx)?.libraries;
     reply.map(2);
     reply.bulk(b"running_script");
     match cx.server().scripting.running.oldest() {

@@ -9,13 +9,13 @@ use aryavarth_indexer::{Definition, command_error};
 use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
 use aryavarth_search::{SearchError, separator_before};
 use aryavarth_topology::Database;
+use aryavarth_values::catalog::IfExists;
 
 use super::{IfMissing, UNKNOWN, find};
+use crate::catalog::{Catalog, INDEX_EXISTS, Locks, index_of_arguments};
 use crate::command::Command;
 use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
-use crate::scripting::function_store::Locks;
-use crate::scripting::functions::{INDEX_EXISTS, Libraries};
 use crate::search::call::call_of;
 use crate::search::permission::{Permissions, check_access};
 use crate::search::question::{DuringSearch, Question};
@@ -57,6 +57,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         "8.0.0",
         "O(1)",
     ),
+    Command::new("ft._dump", dump).arity(1).flags("readonly noscript").docs(
+        "For `aryavarth export`: the definitions of all indexes",
+        "8.0.0",
+        "O(N) for N indexes",
+    ),
+    changing("ft._restore", restore, -4).flags("denyoom no_multi").docs(
+        "For `aryavarth import` and backups: adds a definition of FT._DUMP",
+        "8.0.0",
+        SCAN,
+    ),
     changing("ft._createifnx", create, -5).docs("As FT.CREATE, for a replica", "8.0.0", SCAN),
     changing("ft._alterifnx", alter, -6).docs("As FT.ALTER, for a replica", "8.0.0", SCAN),
     changing("ft._dropindexifx", drop_index, -2).about_all_keys().docs(
@@ -94,13 +104,13 @@ fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
 fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
-    change: impl Fn(&mut Libraries) -> CommandResult + Send + 'static,
+    change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     let locks = if cx.mode == Mode::Transaction { Locks::Held } else { Locks::Free };
     let permissions = Permissions::of(cx);
     cx.offload_ok(reply, move |server| {
-        let change = |libraries: &mut Libraries| permissions.guard(libraries, &change);
-        server.scripting.functions.change_with(&server.data, &server.primary, locks, change)
+        let change = |catalog: &mut Catalog| permissions.guard(catalog, &change);
+        server.catalog.change_with(&server.data, &server.primary, locks, change)
     })
 }
 
@@ -116,19 +126,19 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     let definition = parse(args)?;
     check_access(cx, &definition)?;
     // A change would replace stored functions that are invalid.
-    cx.server().scripting.functions.libraries(&cx.server().data)?;
+    cx.server().catalog.current(&cx.server().data)?;
     // Only a source may replace an index: a client may lack permission for the old one.
     let may_replace = cx.session.sender.is_trusted();
     let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
-    change(cx, reply, move |libraries| {
-        match libraries.find_index(&definition.name) {
+    change(cx, reply, move |catalog| {
+        match catalog.find_index(&definition.name) {
             Some(_) if !is_repeatable => return Err(INDEX_EXISTS),
             Some(known) if known.id == definition.id => return Ok(()),
             Some(_) if !may_replace => return Err(INDEX_EXISTS),
             _ => {}
         }
         kept.iter().for_each(|index| index.retry());
-        libraries.add_index(definition.clone())
+        catalog.add_index(definition.clone())
     })
 }
 
@@ -151,11 +161,11 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     Definition::check_length(args).map_err(command_error)?;
     let separator = separator_before(&args[4]).iter().map(|word| word.as_bytes());
     let fields = OwnedRequest::of(separator.chain(args.from(4).iter()));
-    change(cx, reply, move |libraries| {
-        let old = libraries.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
+    change(cx, reply, move |catalog| {
+        let old = catalog.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
         let words = OwnedRequest::of(old.words.args().iter().chain(fields.args().iter()));
         match Definition::new(&name, words) {
-            Ok(new) => libraries.add_index(Definition { aliases: old.aliases.clone(), ..new }),
+            Ok(new) => catalog.add_index(Definition { aliases: old.aliases.clone(), ..new }),
             Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
             Err(why) => Err(command_error(why)),
         }
@@ -176,15 +186,15 @@ fn drop_index(
         Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
-    let libraries = || cx.server().scripting.functions.libraries(&cx.server().data);
-    if is_repeatable(cx) && libraries()?.find_index(&args[1]).is_none() {
+    let catalog = || cx.server().catalog.current(&cx.server().data);
+    if is_repeatable(cx) && catalog()?.find_index(&args[1]).is_none() {
         reply.ok();
         return Ok(());
     }
     let definition = find(cx, &args[1], IfMissing::Text("Unknown Index name"))?;
     let name = definition.name.clone();
-    let forget = move |libraries: &mut Libraries| {
-        libraries.indexes.remove(&name);
+    let forget = move |catalog: &mut Catalog| {
+        catalog.indexes.remove(&name);
         Ok(())
     };
     // A Redis sends its replicas the removal of each key.
@@ -215,8 +225,8 @@ fn drop_index(
                 return Err(CommandError::new(refused.error));
             }
         }
-        let forget = |libraries: &mut Libraries| permissions.guard(libraries, &forget);
-        server.scripting.functions.change(&server.data, &server.primary, forget)
+        let forget = |catalog: &mut Catalog| permissions.guard(catalog, &forget);
+        server.catalog.change(&server.data, &server.primary, forget)
     })
 }
 
@@ -251,16 +261,16 @@ fn add_alias(
     Definition::check_name(&args[1]).map_err(command_error)?;
     let (alias, name, may_move) =
         (args[1].to_vec(), args[2].to_vec(), cx.spec.name != "ft.aliasadd");
-    change(cx, reply, move |libraries| {
-        if libraries.indexes.contains_key(&alias) {
+    change(cx, reply, move |catalog| {
+        if catalog.indexes.contains_key(&alias) {
             return Err(CommandError::text("Alias conflicts with an existing index name"));
         }
-        if take_alias(libraries, &alias) && !may_move {
+        if take_alias(catalog, &alias) && !may_move {
             return Err(CommandError::text("Alias already exists"));
         }
-        let definition = libraries.indexes.get_mut(&name).ok_or_else(|| MISSING.error(&name))?;
+        let definition = catalog.indexes.get_mut(&name).ok_or_else(|| MISSING.error(&name))?;
         Arc::make_mut(definition).aliases.insert(alias.clone());
-        libraries.check_indexes()
+        catalog.check_indexes()
     })
 }
 
@@ -275,23 +285,53 @@ fn remove_alias(
     if !(is_repeatable && cx.session.sender.is_trusted()) {
         find(cx, &alias, MISSING)?;
     }
-    change(cx, reply, move |libraries| match take_alias(libraries, &alias) || is_repeatable {
+    change(cx, reply, move |catalog| match take_alias(catalog, &alias) || is_repeatable {
         true => Ok(()),
         false => Err(MISSING.error(&alias)),
     })
 }
 
 /// Removes an alias. Returns whether an index had it.
-fn take_alias(libraries: &mut Libraries, alias: &[u8]) -> bool {
-    let owner = libraries.indexes.values_mut().find(|it| it.aliases.contains(alias));
+fn take_alias(catalog: &mut Catalog, alias: &[u8]) -> bool {
+    let owner = catalog.indexes.values_mut().find(|it| it.aliases.contains(alias));
     owner.is_some_and(|definition| Arc::make_mut(definition).aliases.remove(alias))
+}
+
+/// `FT._DUMP`
+fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    let permissions = Permissions::of(cx);
+    cx.offload(reply, move |_, reply| {
+        // A part of the definitions would look like all.
+        catalog.indexes.values().try_for_each(|index| permissions.check_read(index))?;
+        reply.array(catalog.indexes.len());
+        for index in catalog.indexes.values() {
+            reply.bulks(index.to_entry().to_arguments().iter().map(Vec::as_slice));
+        }
+        Ok(())
+    })
+}
+
+/// `FT._RESTORE APPEND|REPLACE index count [alias …] [option …] SCHEMA field …`
+fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let mut policies = [IfExists::Refuse, IfExists::Replace].into_iter();
+    let if_exists = policies.find(|it| args.is(1, it.word())).ok_or(CommandError::Syntax)?;
+    let entry = index_of_arguments(args.from(2))?;
+    let permissions = Permissions::of(cx);
+    cx.offload_ok(reply, move |server| {
+        // A change would replace a stored catalog that is invalid.
+        server.catalog.current(&server.data)?;
+        server.catalog.change(&server.data, &server.primary, |catalog| {
+            permissions.guard_entries(catalog, |it| it.add(&server.config, &entry, if_exists))
+        })
+    })
 }
 
 /// `FT._LIST`
 fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
-    reply.set(libraries.indexes.len());
-    for name in libraries.indexes.keys() {
+    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    reply.set(catalog.indexes.len());
+    for name in catalog.indexes.keys() {
         match str::from_utf8(name) {
             Ok(text) if !text.contains(['\r', '\n']) => reply.simple(text),
             _ => reply.bulk(name),

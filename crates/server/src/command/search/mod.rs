@@ -43,8 +43,8 @@ fn find(
     name: &[u8],
     if_missing: IfMissing,
 ) -> Result<Arc<Definition>, CommandError> {
-    let libraries = cx.server().scripting.functions.libraries(&cx.server().data)?;
-    let definition = libraries.find_index(name).ok_or_else(|| if_missing.error(name))?;
+    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    let definition = catalog.find_index(name).ok_or_else(|| if_missing.error(name))?;
     check_access(cx, definition)?;
     Ok(Arc::clone(definition))
 }

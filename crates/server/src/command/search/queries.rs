@@ -9,6 +9,7 @@ use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
 use aryavarth_search::{
     Counts, Host, Kind, Part, write_field_list, write_info, write_rows, write_search,
 };
+use aryavarth_values::catalog;
 use aryavarth_values::integer::parse_i64;
 
 use super::{IfMissing, find};
@@ -164,7 +165,9 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     let count = parse_i64(&args[2]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| (2..args.len() - 3).contains(count)).ok_or(MALFORMED)?;
-    let definition = Arc::new(Definition::of_library(&args[1]).map_err(command_error)?);
+    let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
+    let [catalog::Entry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
+    let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
     ask(cx, (definition, args.from(3)), reply, move |question, server, reply| {
         let (words, shards) = question.words.args().split_at(count);
         let (indexer, definition) = (&server.search, &question.definition);

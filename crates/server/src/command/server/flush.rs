@@ -82,11 +82,11 @@ fn flush(
     let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender.is_trusted();
     cx.offload_ok(reply, move |server| {
         crate::databases::flush::remove(server, &databases)?;
-        let functions = &server.scripting.functions;
-        if drops_indexes && functions.libraries(&server.data).is_ok_and(|it| !it.indexes.is_empty())
+        if drops_indexes
+            && server.catalog.current(&server.data).is_ok_and(|it| !it.indexes.is_empty())
         {
-            functions.change(&server.data, &server.primary, |libraries| {
-                libraries.indexes.clear();
+            server.catalog.change(&server.data, &server.primary, |catalog| {
+                catalog.indexes.clear();
                 Ok(())
             })?;
         }

@@ -137,12 +137,12 @@ fn modules(page: &mut Page, _: &Server) {
 }
 
 fn search(page: &mut Page, server: &Server) {
-    let libraries = server.scripting.functions.libraries(&server.data).unwrap_or_default();
+    let catalog = server.catalog.current(&server.data).unwrap_or_default();
     page.heading("Search");
-    page.line("search_number_of_indexes", libraries.indexes.len());
+    page.line("search_number_of_indexes", catalog.indexes.len());
     page.line("search_used_memory_indexes", server.search.memory());
     page.line("search_cursors", server.search.cursors.count());
-    for (number, definition) in libraries.indexes.values().enumerate() {
+    for (number, definition) in catalog.indexes.values().enumerate() {
         let status = server.search.find(definition).map(|index| index.status());
         let Status { memory, percent, pending, is_too_large } = status.unwrap_or_default();
         let name = definition.name.escape_ascii().to_string().replace([',', '='], "_");

@@ -83,7 +83,7 @@ fn join_stream(server: &Server) -> io::Result<()> {
         }
         if let Some(cursor) = stream.cursor()? {
             feed.join(cursor);
-            server.scripting.functions.describe_again(&server.data, &server.primary);
+            server.catalog.describe_again(&server.data, &server.primary);
         }
         Ok(())
     };

@@ -111,7 +111,7 @@ impl Checks {
         self.last_check = now;
         let was_on = server.primary.feed.is_on();
         server.primary.feed.set_term(led_term(server.replicated.as_ref()));
-        server.scripting.functions.describe(&server.data, &server.primary);
+        server.catalog.describe(&server.data, &server.primary);
         let budget = server.data.memory.budget(server.config.hot().clients_memory());
         let checked = server.primary.feed.check(budget.limit);
         if was_on && !server.primary.feed.is_on() {

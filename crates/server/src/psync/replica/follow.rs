@@ -331,9 +331,9 @@ impl Stream<'_, '_> {
     }
 
     fn drop_indexes_but(&self, kept: &[Vec<u8>]) -> Result<(), Failure> {
-        let Server { scripting, data, primary, .. } = self.server;
-        let dropped = scripting.functions.change(data, primary, |libraries| {
-            libraries.indexes.retain(|name, _| kept.contains(name));
+        let Server { catalog, data, primary, .. } = self.server;
+        let dropped = catalog.change(data, primary, |catalog| {
+            catalog.indexes.retain(|name, _| kept.contains(name));
             Ok(())
         });
         dropped.map_err(|error| Failure::Differs(format!("its indexes were not dropped: {error}")))

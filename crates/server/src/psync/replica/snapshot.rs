@@ -7,8 +7,8 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_client::RdbLength;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::CommandError;
-use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
+use aryavarth_values::catalog::IfExists;
 use aryavarth_values::rdb::{Item, RdbReader, Unsupported};
 
 use super::Source;
@@ -64,7 +64,7 @@ pub(super) fn stage(
     }
     // Last, as a Redis that has followed this server may have older definitions among its libraries.
     for definition in definitions {
-        let load = cmd("FUNCTION").arg("LOAD").arg(definition.to_library());
+        let load = definition.to_entry().command(IfExists::Replace);
         loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;
     }
     let database = snapshot.stream_database();

@@ -3,10 +3,11 @@
 use std::io::{self, Write};
 
 use super::opcode;
+use crate::catalog;
 use crate::dump::{Key, Value};
 use crate::rdb::string::{write_length, write_string};
 use crate::rdb::write::{Format, Outline};
-use crate::rdb::{DumpError, crc64, module, open};
+use crate::rdb::{DumpError, crc64, encode_functions, module, open};
 use crate::types::ValueType;
 
 /// Writes an RDB file from front to back.
@@ -48,16 +49,17 @@ impl<W: Write> RdbWriter<W> {
         self.lost_producers
     }
 
-    /// Adds the libraries of a payload of `FUNCTION DUMP`. They come before the databases. Redis 6
+    /// Adds the entries of the catalog as libraries. They come before the databases. Redis 6
     /// gets none.
     ///
     /// # Errors
-    /// Those of `to`, and [`io::ErrorKind::InvalidData`] if the payload is corrupt.
-    pub fn libraries(&mut self, payload: &[u8]) -> io::Result<()> {
+    /// Those of `to`.
+    pub fn catalog(&mut self, entries: &[catalog::Entry]) -> io::Result<()> {
         if self.format == Format::Redis6 {
             return Ok(());
         }
-        let (body, _) = open(payload).map_err(invalid)?;
+        let payload = encode_functions(entries);
+        let (body, _) = open(&payload).map_err(invalid)?;
         self.part.extend_from_slice(body);
         self.write()
     }

@@ -1,12 +1,10 @@
-//! The libraries of functions, and where they are stored.
+//! Where the catalog is stored, and how a change is committed.
 //!
 //! ```text
 //!  single server   in its store, at a reserved key; if it is a restored node of a cluster,
-//!                  in that cluster's topology until they are changed
+//!                  in that cluster's topology until it is changed
 //!  cluster         in the topology, as a shared setting: each node gets it with its heartbeats
 //! ```
-//!
-//! Both have the bytes of `FUNCTION DUMP`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +16,14 @@ use aryavarth_data::changes::records;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
+use aryavarth_values::catalog::{Entry, decode, encode};
 use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
 
+use super::Catalog;
 use crate::psync::primary::state::Primary;
-use crate::scripting::functions::Libraries;
 use crate::topology_settings;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,9 +39,9 @@ pub(crate) enum Locks {
 }
 
 #[derive(Default)]
-pub struct FunctionStore {
+pub(crate) struct CatalogStore {
     known: RwLock<Option<Known>>,
-    /// Held while the libraries are changed.
+    /// Held while the catalog is changed.
     changing: Mutex<()>,
     /// On a replicated server: the setting that the feed has got last.
     described: Mutex<Described>,
@@ -51,7 +50,7 @@ pub struct FunctionStore {
 #[derive(Default)]
 struct Described {
     setting: Option<String>,
-    /// Whether replicas may have other libraries, from an earlier leader.
+    /// Whether replicas may have another catalog, from an earlier leader.
     is_in_doubt: bool,
 }
 
@@ -59,20 +58,20 @@ struct Known {
     /// The epoch of the topology; 0 for a single server.
     epoch: u64,
     payload: Option<Vec<u8>>,
-    libraries: Arc<Libraries>,
+    catalog: Arc<Catalog>,
 }
 
-impl FunctionStore {
-    /// The current libraries.
+impl CatalogStore {
+    /// The current catalog.
     ///
     /// # Errors
-    /// If the stored ones cannot be read.
-    pub(crate) fn libraries(&self, data: &Data) -> Result<Arc<Libraries>, CommandError> {
+    /// If the stored one cannot be read.
+    pub(crate) fn current(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
         let epoch = data.cluster.as_deref().map_or(0, epoch_of);
         if let Some(known) = &*self.known.read()
             && known.epoch == epoch
         {
-            return Ok(Arc::clone(&known.libraries));
+            return Ok(Arc::clone(&known.catalog));
         }
         let payload = match &data.cluster {
             None => stored(&data.store)?,
@@ -84,19 +83,19 @@ impl FunctionStore {
             && (known.epoch == epoch || known.payload == payload)
         {
             known.epoch = epoch;
-            return Ok(Arc::clone(&known.libraries));
+            return Ok(Arc::clone(&known.catalog));
         }
-        let libraries = match &payload {
-            Some(payload) => Libraries::restore(&data.config, payload).map_err(invalid)?,
-            None => Libraries::default(),
+        let catalog = match &payload {
+            Some(payload) => Catalog::of_stored(&data.config, payload).map_err(invalid)?,
+            None => Catalog::default(),
         };
-        let libraries = Arc::new(libraries);
-        *known = Some(Known { epoch, payload, libraries: Arc::clone(&libraries) });
-        Ok(libraries)
+        let catalog = Arc::new(catalog);
+        *known = Some(Known { epoch, payload, catalog: Arc::clone(&catalog) });
+        Ok(catalog)
     }
 
-    /// Changes the libraries, and returns once the change is durable. Blocks. If another node changes
-    /// them at the same time, `change` is called again.
+    /// Changes the catalog, and returns once the change is durable. Blocks. If another node changes
+    /// it at the same time, `change` is called again.
     ///
     /// # Errors
     /// That of `change`, or if the change cannot be stored.
@@ -104,18 +103,18 @@ impl FunctionStore {
         &self,
         data: &Data,
         primary: &Primary,
-        change: impl Fn(&mut Libraries) -> CommandResult,
+        change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         self.change_with(data, primary, Locks::Free, change)
     }
 
-    /// As [`change`](FunctionStore::change), also in a transaction on its own thread.
+    /// As [`change`](CatalogStore::change), also in a transaction on its own thread.
     pub(crate) fn change_with(
         &self,
         data: &Data,
         primary: &Primary,
         locks: Locks,
-        change: impl Fn(&mut Libraries) -> CommandResult,
+        change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let _changing = match locks {
             Locks::Free => self.changing.lock(),
@@ -123,39 +122,39 @@ impl FunctionStore {
             Locks::Held => self.changing.try_lock_for(LOCK_TIMEOUT).ok_or(BUSY)?,
         };
         let Some(cluster) = &data.cluster else {
-            let libraries = self.changed(data, &change)?;
-            let payload = libraries.to_stored();
+            let catalog = self.changed(data, &change)?;
+            let payload = catalog.to_stored()?;
             store_alone(data, &payload, locks)?;
-            let (payload, libraries) = (Some(payload), Arc::new(libraries));
-            *self.known.write() = Some(Known { epoch: 0, payload, libraries });
+            let (payload, catalog) = (Some(payload), Arc::new(catalog));
+            *self.known.write() = Some(Known { epoch: 0, payload, catalog });
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
-            let libraries = self.changed(data, &change)?;
-            Ok((!libraries.is_empty()).then(|| BASE64.encode(libraries.to_stored())))
+            let catalog = self.changed(data, &change)?;
+            Ok(setting_of(&catalog.to_stored()?))
         });
         self.describe(data, primary);
         // The next command of the client may go to another node.
         outcome.inspect(|()| topology_settings::broadcast(cluster))
     }
 
-    /// What `change` makes of the current libraries.
+    /// What `change` makes of the current catalog.
     fn changed(
         &self,
         data: &Data,
-        change: impl Fn(&mut Libraries) -> CommandResult,
-    ) -> Result<Libraries, CommandError> {
-        let mut libraries = match self.libraries(data) {
-            // Invalid ones are replaced.
-            Err(CommandError::Text(_)) => Libraries::default(),
-            libraries => Libraries::clone(&*libraries?),
+        change: impl Fn(&mut Catalog) -> CommandResult,
+    ) -> Result<Catalog, CommandError> {
+        let mut catalog = match self.current(data) {
+            // An invalid one is replaced.
+            Err(CommandError::Text(_)) => Catalog::default(),
+            catalog => Catalog::clone(&*catalog?),
         };
-        change(&mut libraries)?;
-        Ok(libraries)
+        change(&mut catalog)?;
+        Ok(catalog)
     }
 
-    /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.
-    /// They are in no batch, and this node may learn of a change late.
+    /// Adds the catalog of a replicated server to its feed, if it has changed since the last call.
+    /// It is in no batch, and this node may learn of a change late.
     pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
         let Some(cluster) = data.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
             return;
@@ -164,31 +163,45 @@ impl FunctionStore {
         let view = cluster.views.newest();
         let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
         if described.is_in_doubt || described.setting.as_ref() != setting {
-            let dump = setting.and_then(|text| BASE64.decode(text).ok());
-            let added = primary.feed.add_change(data, &[records::functions(dump.as_deref())]);
+            let added = entries_of_setting(setting.map(String::as_str))
+                .and_then(|entries| primary.feed.add_change(data, &[records::functions(&entries)]));
             *described = Described { setting: setting.cloned(), is_in_doubt: added.is_err() };
         }
     }
 
-    /// Adds the libraries to a feed that continues that of an earlier leader.
+    /// Adds the catalog to a feed that continues that of an earlier leader.
     pub(crate) fn describe_again(&self, data: &Data, primary: &Primary) {
         self.described.lock().is_in_doubt = true;
         self.describe(data, primary);
     }
 
-    /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
+    /// The entries for a dump. If the feed is on, it gets all later changes.
     pub(crate) fn for_snapshot(
         &self,
         data: &Data,
         primary: &Primary,
-    ) -> Result<Option<Vec<u8>>, CommandError> {
-        let Some(cluster) = &data.cluster else { return stored(&data.store) };
+    ) -> Result<Vec<Entry>, CommandError> {
+        let Some(cluster) = &data.cluster else { return entries_of(stored(&data.store)?) };
         if !primary.feed.is_on() {
-            return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));
+            return entries_of_setting(setting(cluster).as_deref());
         }
         self.describe(data, primary);
-        Ok(self.described.lock().setting.as_ref().and_then(|text| BASE64.decode(text).ok()))
+        entries_of_setting(self.described.lock().setting.as_deref())
     }
+}
+
+fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<Entry>, CommandError> {
+    let Some(stored) = stored else { return Ok(Vec::new()) };
+    decode(&stored).map_err(|error| invalid(CommandError::because(error)))
+}
+
+fn entries_of_setting(setting: Option<&str>) -> Result<Vec<Entry>, CommandError> {
+    entries_of(setting.and_then(|text| BASE64.decode(text).ok()))
+}
+
+/// An empty catalog needs no setting.
+fn setting_of(stored: &[u8]) -> Option<String> {
+    (stored != encode(&[])).then(|| BASE64.encode(stored))
 }
 
 fn invalid(error: CommandError) -> CommandError {
@@ -199,7 +212,7 @@ fn invalid(error: CommandError) -> CommandError {
     ))
 }
 
-/// The libraries in the store of a single server.
+/// The catalog in the store of a single server.
 fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
     if let Some(payload) = store.get(FUNCTIONS)? {
         return Ok(Some(payload));
@@ -217,7 +230,7 @@ fn setting(cluster: &Clustered) -> Option<String> {
     topology_settings::get(cluster, FUNCTIONS_SETTING)
 }
 
-/// Writes the libraries to the store of a single server.
+/// Writes the catalog to the store of a single server.
 fn store_alone(data: &Data, payload: &[u8], locks: Locks) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);

@@ -1,0 +1,221 @@
+//! The entries of the catalog, and its stored form. The catalog has the data that belongs to no key.
+//!
+//! ```text
+//!  catalog   "CAT1" │ entry │ entry │ …
+//!  library   1 │ code
+//!  index     2 │ name │ count │ alias … │ count │ word …
+//! ```
+//!
+//! Counts are variable-length numbers, and each string follows its length.
+
+use std::collections::BTreeSet;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_resp::{Command, cmd};
+
+use crate::integer::parse_i64;
+use crate::packing::{read_bytes, read_length, write_number};
+use crate::rdb::{self, DumpError};
+
+/// Maximum [size](Entry::size) of all entries. A restore keeps them in one value, in base64.
+pub const MAX_BYTES: usize = MAX_VALUE_LENGTH / 2;
+
+const MAGIC: &[u8] = b"CAT1";
+const LIBRARY: u8 = 1;
+const INDEX: u8 = 2;
+/// Maximum bytes that the stored form adds to a string.
+const OVERHEAD: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// The code of a library of functions.
+    Library(Vec<u8>),
+    Index(IndexEntry),
+}
+
+/// The definition of a search index. Only a server checks its schema.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexEntry {
+    pub name: Vec<u8>,
+    pub aliases: BTreeSet<Vec<u8>>,
+    /// The arguments of `FT.CREATE` after the name.
+    pub words: Vec<Vec<u8>>,
+}
+
+/// What happens to an entry if another one has its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfExists {
+    Refuse,
+    Replace,
+}
+
+impl IfExists {
+    /// The policy of `FUNCTION RESTORE` and `FT._RESTORE`.
+    pub fn word(self) -> &'static str {
+        match self {
+            IfExists::Refuse => "APPEND",
+            IfExists::Replace => "REPLACE",
+        }
+    }
+}
+
+impl Entry {
+    /// The name. Libraries and indexes have separate names. Empty if a library has none.
+    pub fn name(&self) -> &[u8] {
+        match self {
+            Entry::Index(index) => &index.name,
+            Entry::Library(code) => {
+                let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                let mut words = line.split(u8::is_ascii_whitespace);
+                words.find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default()
+            }
+        }
+    }
+
+    pub fn is_index(&self) -> bool {
+        matches!(self, Entry::Index(_))
+    }
+
+    /// At least the length of its stored form, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Entry::Library(code) => code.len() + OVERHEAD,
+            Entry::Index(IndexEntry { name, aliases, words }) => {
+                aliases.iter().chain(words).chain([name]).map(|it| it.len() + OVERHEAD).sum()
+            }
+        }
+    }
+
+    /// The command that adds it to a server, or replaces the entry with its name.
+    pub fn command(&self) -> Command {
+        match self {
+            Entry::Library(code) => cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code),
+            Entry::Index(index) => index.command(IfExists::Replace),
+        }
+    }
+}
+
+impl IndexEntry {
+    /// Its name and its aliases.
+    pub fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.aliases.iter().chain([&self.name])
+    }
+
+    pub fn command(&self, if_exists: IfExists) -> Command {
+        self.to_arguments().iter().fold(cmd("FT._RESTORE").arg(if_exists.word()), Command::arg)
+    }
+
+    /// `name count alias … word …`, as `FT._DUMP` replies and `FT._RESTORE` expects.
+    pub fn to_arguments(&self) -> Vec<Vec<u8>> {
+        let count = self.aliases.len().to_string().into_bytes();
+        [&self.name, &count].into_iter().chain(&self.aliases).chain(&self.words).cloned().collect()
+    }
+
+    /// `None` if the arguments are malformed.
+    pub fn of_arguments<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<IndexEntry> {
+        let name = arguments.next()?.to_vec();
+        let count = usize::try_from(parse_i64(arguments.next()?)?).ok()?;
+        let aliases = (0..count).map(|_| arguments.next().map(Vec::from)).collect::<Option<_>>()?;
+        Some(IndexEntry { name, aliases, words: arguments.map(Vec::from).collect() })
+    }
+}
+
+/// The command of a backup that replaces the whole catalog. Clients cannot send it.
+pub fn replacing_command(entries: &[Entry]) -> Command {
+    cmd("FUNCTION").arg("RESTORE").arg(encode(entries)).arg("FLUSH")
+}
+
+pub fn encode(entries: &[Entry]) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    for entry in entries {
+        match entry {
+            Entry::Library(code) => {
+                out.push(LIBRARY);
+                write_string(&mut out, code);
+            }
+            Entry::Index(IndexEntry { name, aliases, words }) => {
+                out.push(INDEX);
+                write_string(&mut out, name);
+                write_list(&mut out, aliases.iter());
+                write_list(&mut out, words.iter());
+            }
+        }
+    }
+    out
+}
+
+/// Reads the stored form. Stores and backups may also have a payload of `FUNCTION DUMP`.
+///
+/// # Errors
+/// If the bytes are malformed.
+pub fn decode(stored: &[u8]) -> Result<Vec<Entry>, DumpError> {
+    let Some(mut rest) = stored.strip_prefix(MAGIC) else {
+        return rdb::decode_functions(stored, MAX_BYTES);
+    };
+    let mut entries = Vec::new();
+    while !rest.is_empty() {
+        entries.push(read_entry(&mut rest).ok_or(DumpError::Format)?);
+    }
+    Ok(entries)
+}
+
+fn write_string(out: &mut Vec<u8>, string: &[u8]) {
+    write_number(out, string.len() as u64);
+    out.extend_from_slice(string);
+}
+
+fn write_list<'s>(out: &mut Vec<u8>, strings: impl ExactSizeIterator<Item = &'s Vec<u8>>) {
+    write_number(out, strings.len() as u64);
+    strings.for_each(|string| write_string(out, string));
+}
+
+fn read_entry(from: &mut &[u8]) -> Option<Entry> {
+    match read_bytes(from, 1)? {
+        [LIBRARY] => read_string(from).map(Entry::Library),
+        [INDEX] => Some(Entry::Index(IndexEntry {
+            name: read_string(from)?,
+            aliases: read_list(from)?,
+            words: read_list(from)?,
+        })),
+        _ => None,
+    }
+}
+
+fn read_string(from: &mut &[u8]) -> Option<Vec<u8>> {
+    let length = read_length(from)?;
+    read_bytes(from, length).map(Vec::from)
+}
+
+fn read_list<L: FromIterator<Vec<u8>>>(from: &mut &[u8]) -> Option<L> {
+    (0..read_length(from)?).map(|_| read_string(from)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn index() -> IndexEntry {
+        let odd: Vec<u8> = (0..=255).chain(*b"\\123").collect();
+        let words = vec![b"PREFIX".to_vec(), odd.clone(), Vec::new()];
+        IndexEntry { name: odd.clone(), aliases: BTreeSet::from([odd]), words }
+    }
+
+    #[test]
+    fn each_form_keeps_all_bytes() {
+        let entries = [Entry::Library(b"#!lua  name=one\r\n--".to_vec()), Entry::Index(index())];
+        assert_eq!(entries[0].name(), b"one");
+        assert_eq!(decode(&encode(&entries)).unwrap(), entries);
+        assert_eq!(decode(&rdb::encode_functions(&entries)).unwrap(), entries);
+        let arguments = index().to_arguments();
+        assert_eq!(IndexEntry::of_arguments(arguments.iter().map(Vec::as_slice)), Some(index()));
+    }
+
+    #[test]
+    fn an_entry_is_stored_as_drawn_and_no_part_of_it_is_valid() {
+        let arguments = ["i", "1", "a", "SCHEMA"].map(str::as_bytes);
+        let entry = Entry::Index(IndexEntry::of_arguments(arguments.into_iter()).unwrap());
+        let stored = encode(&[entry]);
+        assert_eq!(stored, b"CAT1\x02\x01i\x01\x01a\x01\x06SCHEMA");
+        assert!((MAGIC.len() + 1..stored.len()).all(|end| decode(&stored[..end]).is_err()));
+    }
+}

@@ -1,0 +1,86 @@
+//! An entry of the catalog as a library. The RDB format has no other place for the definition of an
+//! index: any Redis 7 loads this library, and gives it back unchanged.
+//!
+//! ```text
+//!  #!lua name=aryavarth_index_HASH
+//!  -- …
+//!  local aliases = {"a"}
+//!  local command = {"FT.CREATE", "books", "SCHEMA", "title", "TEXT"}
+//!  redis.register_function{…}          returns both
+//! ```
+
+use std::borrow::Cow;
+use std::fmt::Write;
+
+use aryavarth_topology::reserved::INDEX_LIBRARY;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::catalog::{Entry, IndexEntry};
+
+const ALIASES: &str = "local aliases = ";
+const COMMAND: &str = "local command = ";
+/// No definition has a longer library, even with all aliases and only escaped bytes.
+const LONGEST: usize = 4 << 20;
+
+/// The entry for which a library stands.
+pub fn entry_of_library(code: Vec<u8>) -> Entry {
+    read_index(&code).map_or(Entry::Library(code), Entry::Index)
+}
+
+pub(super) fn library_of(entry: &Entry) -> Cow<'_, [u8]> {
+    let index = match entry {
+        Entry::Library(code) => return Cow::Borrowed(code),
+        Entry::Index(index) => index,
+    };
+    let hash = format!("{:032x}", xxh3_128(&index.name));
+    let aliases = list(index.aliases.iter().map(Vec::as_slice));
+    let words = index.words.iter().map(Vec::as_slice);
+    let command = list([b"FT.CREATE", &*index.name].into_iter().chain(words));
+    let code = format!(
+        "{INDEX_LIBRARY}{hash}\n\
+         -- A search index of Aryavarth. The function returns the command that creates it, and its aliases.\n\
+         {ALIASES}{aliases}\n\
+         {COMMAND}{command}\n\
+         redis.register_function{{function_name = 'aryavarth_index_{hash}', flags = {{'no-writes'}}, \
+         callback = function() return {{command, aliases}} end}}\n"
+    );
+    Cow::Owned(code.into_bytes())
+}
+
+fn read_index(code: &[u8]) -> Option<IndexEntry> {
+    let code = code.strip_prefix(INDEX_LIBRARY.as_bytes()).filter(|it| it.len() <= LONGEST)?;
+    let strings = |start: &str| {
+        let mut lines = str::from_utf8(code).ok()?.lines();
+        let list = lines.find_map(|line| line.strip_prefix(start))?;
+        list.split('"').skip(1).step_by(2).map(unescape).collect::<Option<Vec<Vec<u8>>>>()
+    };
+    let aliases = strings(ALIASES)?.into_iter().collect();
+    let mut command = strings(COMMAND)?.into_iter();
+    Some(IndexEntry { name: command.nth(1)?, aliases, words: command.collect() })
+}
+
+/// A table of strings in Lua, on one line. No string contains a quote.
+fn list<'w>(words: impl Iterator<Item = &'w [u8]>) -> String {
+    let quoted = words.map(|word| {
+        let mut text = String::new();
+        for &byte in word {
+            match byte {
+                b' '..=b'~' if !b"\"\\".contains(&byte) => text.push(byte.into()),
+                _ => write!(text, "\\{byte:03}").expect("a string takes everything"),
+            }
+        }
+        format!("\"{text}\"")
+    });
+    format!("{{{}}}", quoted.collect::<Vec<_>>().join(", "))
+}
+
+fn unescape(text: &str) -> Option<Vec<u8>> {
+    let mut parts = text.split('\\');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(3)?;
+        bytes.push(digits.parse().ok()?);
+        bytes.extend(rest.bytes());
+    }
+    Some(bytes)
+}
