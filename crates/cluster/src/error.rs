@@ -26,7 +26,7 @@ pub enum NodeError {
     #[error(
         "the disk of node {node} was rolled back: its log ends at {end}, but other nodes know that it was synced \
          up to {synced}. Writes that the node acknowledged are missing. With `on-damage = \"replace\"` its next \
-         start makes it a new node, which the others fill; or empty the directory and let it join again"
+         start makes it a new node, which the others fill; or move the directory away and let it join again"
     )]
     RolledBack {
         node: NodeId,

@@ -42,6 +42,7 @@ use crate::peers::client::Peers;
 use crate::peers::requests::PeerRequestHandler;
 use crate::placement::reconciler::Reconciler;
 use crate::recovery::exclusion;
+use crate::recovery::fencing::Fencer;
 use crate::repair::RepairCounts;
 use crate::repair::quarantine::Quarantiner;
 use crate::repair::replacement_request::ReplacementSeeker;
@@ -134,6 +135,9 @@ impl Member {
         let positions = LogPositions::read(&options.data_dir, identity.cluster);
         let roster = Roster::default();
         roster.exclude(exclusion::read(&options.data_dir, identity.cluster)?);
+        if roster.is_excluded(identity.node) {
+            return Err(NodeError::Refused(exclusion::notice(identity.node)));
+        }
         let stored = match stored_topology(&context.store) {
             // Other nodes send the topology, and replace a corrupt replica.
             Err(error) if error.is_lost_topology() => {
@@ -252,6 +256,7 @@ impl Member {
         spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
         spawn(ReplacementSeeker::new(self).run());
         spawn(Reconciler::new(self).run());
+        spawn(Fencer::new(self).run());
         spawn(Arc::clone(&self.finalizer).run(Arc::clone(lifetime)));
         if knowledge.is_alone() {
             spawn(

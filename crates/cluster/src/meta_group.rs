@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::heartbeat::{FAILURE_TIMEOUT, is_removed};
 use crate::knowledge::Knowledge;
 use crate::membership::saved_topology;
 use crate::node::NodeContext;
@@ -121,13 +121,21 @@ impl MetaGroup {
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
             self.context.host.shutdown(NodeError::other_mode(Mode::Sharded));
         }
-        if topology.node(self.knowledge.id()).is_none()
-            && topology.next_node() > self.knowledge.id()
-        {
-            let why =
-                "this node was removed from the cluster: empty the directory and let it join again";
-            self.context.host.shutdown(NodeError::Refused(why.to_owned()));
+        let id = self.knowledge.id();
+        if !is_removed(&topology, id) {
+            return;
         }
+        if self.node.groups().iter().all(|group| group.shard() == META_GROUP) {
+            let why = format!(
+                "node {id} was removed from the cluster: empty the directory and let it join again"
+            );
+            return self.context.host.shutdown(NodeError::Refused(why));
+        }
+        // The answer to a heartbeat ends this node.
+        tracing::warn!(
+            "node {id} is no member any more. It runs only while a shard is down, so that \
+             `aryavarth cluster recover` can use its copies"
+        );
     }
 
     /// Changes the topology. Returns once the change is applied here. Only the leader of the meta

@@ -141,7 +141,7 @@ impl ClusterNode {
         if nobody && self.context.store.is_replicated() {
             return Err(not_now(
                 "it has replicas, but cluster.toml does not name their cluster. If the file was lost, restore it, \
-                 or empty the directory and let the node join again. If this is a restored backup, start a new \
+                 or move the directory away and let the node join again. If this is a restored backup, start a new \
                  cluster elsewhere and bring the keys there with `aryavarth export` and `import`",
             ));
         }

@@ -24,6 +24,8 @@ macro_rules! planted_bugs {
 planted_bugs! {
     /// The node uses its own clock only.
     clock_is_not_compared = ClockNotCompared;
+    /// Copies are moved and erased as if all others worked.
+    copies_are_not_counted = CopiesNotCounted;
     /// A follower answers before it has applied what its leader has acknowledged.
     follower_does_not_wait = FollowerDoesNotWait;
     /// A leader goes on answering while its shard is split.

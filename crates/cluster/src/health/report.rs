@@ -54,16 +54,7 @@ impl ClusterNode {
     /// The topology that the leader of the meta group knows. This node adopts it. Blocks.
     pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
         let member = self.member_or_advice()?;
-        self.handle().block_on(async {
-            let news = match member.ask_meta(PeerRequest::Overview).await {
-                PeerResponse::News(news) => news,
-                other => return Err(other.refusal()),
-            };
-            member
-                .meta
-                .note_topology(Topology::decode(&news.topology.ok_or(NodeError::NoCluster)?)?);
-            member.topology().ok_or(NodeError::NoCluster)
-        })
+        self.handle().block_on(member.fetch_topology())
     }
 }
 

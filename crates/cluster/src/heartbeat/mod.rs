@@ -26,12 +26,13 @@ pub(crate) mod sender;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth_replication::Timeout;
-use aryavarth_topology::{META_GROUP, NodeId, NodeState, ShardId, Topology, keeps_place};
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology, keeps_place};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::knowledge::Known;
 use crate::peers::messages::Heartbeat;
+use crate::placement::redundancy::Redundancy;
 
 /// A node that sent no heartbeat for this long counts as unreachable.
 pub(crate) const FAILURE_TIMEOUT: Timeout = Timeout::from_secs(2);
@@ -65,31 +66,38 @@ fn leads_a_move(topology: Option<&Topology>, heartbeat: &Heartbeat) -> bool {
     led.any(|group| group.running.is_some())
 }
 
-/// Why a node no longer belongs to the cluster. A removed node that is back may go on while a shard
-/// needs its replica.
-pub(crate) fn removal_notice(known: &Known, myself: NodeId, node: NodeId) -> Option<String> {
-    let topology = known.topology.as_ref()?;
-    // Only voters decide this: other nodes may not know yet which nodes answer.
-    let is_spared = || votes_in_meta(known, myself) && known.is_whole_without(topology, node);
-    match topology.node(node) {
-        None if node < topology.next_node() => Some(format!(
-            "node {node} was removed from the cluster: empty the directory and let it join again"
-        )),
-        Some(noted)
-            if noted.state == NodeState::Gone && !may_return(topology, node) && is_spared() =>
-        {
-            Some(format!(
-                "node {node} was removed from the cluster as lost, and its replicas are rebuilt elsewhere: empty \
-                 the directory and let it join again"
-            ))
-        }
-        _ => None,
+/// Why the sender of a heartbeat must end, if the topology no longer has it. While a shard is down,
+/// a removed node with keys goes on, so that a recovery can use them.
+fn removal_notice(
+    known: &Known,
+    myself: NodeId,
+    node: NodeId,
+    heartbeat: &Heartbeat,
+) -> Option<String> {
+    let topology = known.topology.as_ref().filter(|it| is_removed(it, node))?;
+    // Other nodes answer with the topology, in which the sender finds the voters.
+    if !votes_in_meta(known, myself) {
+        return None;
     }
+    let advice = match (heartbeat.keys, known.redundancy(topology)) {
+        (0, _) | (_, Redundancy::Complete) => "empty the directory and let it join again",
+        (_, Redundancy::Reduced) => {
+            "keep its directory while shards lack copies, as a recovery can use it. It may join again \
+             with a new directory"
+        }
+        (_, Redundancy::Down) => return None,
+    };
+    Some(format!("node {node} was removed from the cluster: {advice}"))
+}
+
+/// Whether a node was in an earlier topology, and is not in this one.
+pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
+    topology.node(node).is_none() && node < topology.next_node()
 }
 
 /// Whether a removed node may return: no other node could take over its replicas.
 pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
-    topology.corruption(node).is_none() && !topology.leaves(node) && keeps_place(topology, node)
+    topology.corruption(node).is_none() && keeps_place(topology, node)
 }
 
 /// The heartbeats of this process.

@@ -42,7 +42,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
         || known.silent_nodes.contains(&from)
         || leaders.iter().any(|(shard, ..)| known.leaderless.contains_key(shard));
     let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat);
-    let mut end = removal_notice(&known, member.id(), from);
+    let mut end = removal_notice(&known, member.id(), from, &heartbeat);
     let taken = match end {
         None => known.last_seen.take(
             from,

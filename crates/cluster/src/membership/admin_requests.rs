@@ -32,10 +32,26 @@ impl ClusterNode {
     /// As [`request`](ClusterNode::request), without blocking.
     pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
         let member = self.member_or_advice()?;
-        match member.ask_meta(PeerRequest::Admin(request)).await {
-            PeerResponse::Done => Ok(()),
-            other => Err(other.refusal()),
+        let AdminRequest::Transfer { shard: None, to } = request else {
+            return send(member, request).await;
+        };
+        // A request for each shard: each has its own timeouts, and a new leader repeats only one.
+        let topology = member.fetch_topology().await?;
+        let node = NodeId(to);
+        topology.node(node).ok_or(aryavarth_topology::Error::UnknownNode { node })?;
+        for (shard, group) in topology.groups() {
+            if shard != META_GROUP && group.voters.contains(&node) {
+                send(member, AdminRequest::Transfer { shard: Some(shard.0), to }).await?;
+            }
         }
+        Ok(())
+    }
+}
+
+async fn send(member: &Arc<Member>, request: AdminRequest) -> Result<(), NodeError> {
+    match member.ask_meta(PeerRequest::Admin(request)).await {
+        PeerResponse::Done => Ok(()),
+        other => Err(other.refusal()),
     }
 }
 
@@ -79,7 +95,8 @@ pub(crate) async fn execute_admin_request(
             member.meta.log(&Change::note_leaving(NodeId(node))).await
         }
         AdminRequest::Transfer { shard, to } => {
-            pin_leader(member, &topology, shard.map(ShardId), NodeId(to)).await
+            let shard = shard.ok_or_else(|| NodeError::Refused("no shard is named".to_owned()))?;
+            pin_leader(member, &topology, ShardId(shard), NodeId(to)).await
         }
         AdminRequest::Failover { shard, from } => {
             fail_over(member, &topology, ShardId(shard), NodeId(from)).await
@@ -104,28 +121,18 @@ pub(crate) async fn execute_admin_request(
     }
 }
 
-/// Transfers one shard, or all shards with a replica on the node, and keeps them there until
-/// the next rebalance.
+/// Transfers a shard, and keeps it there until the next rebalance.
 async fn pin_leader(
     member: &Arc<Member>,
     topology: &Topology,
-    shard: Option<ShardId>,
+    shard: ShardId,
     to: NodeId,
 ) -> Result<(), NodeError> {
     topology.node(to).ok_or(aryavarth_topology::Error::UnknownNode { node: to })?;
-    let votes =
-        |shard: ShardId| topology.replicas(shard).is_some_and(|group| group.voters.contains(&to));
-    let shards: Vec<ShardId> = match shard {
-        Some(shard) => vec![shard],
-        None => topology.shards().shards().filter(|shard| votes(*shard)).collect(),
-    };
-    for shard in shards {
-        if shard != META_GROUP {
-            member.meta.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
-        }
-        transfer_and_wait(member, shard, to).await?;
+    if shard != META_GROUP {
+        member.meta.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
     }
-    Ok(())
+    transfer_and_wait(member, shard, to).await
 }
 
 /// Orders a transfer, and waits until the node leads the shard.

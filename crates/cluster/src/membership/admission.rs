@@ -199,20 +199,6 @@ impl Known {
         Ok(())
     }
 
-    /// Whether each group of a node has a majority of intact replicas without it. Otherwise data
-    /// could be lost that only this node and a corrupt one have.
-    pub(crate) fn is_whole_without(&self, topology: &Topology, node: NodeId) -> bool {
-        let is_whole = |other: &&NodeId| {
-            let is_active = topology.node(**other).is_some_and(|n| n.state != NodeState::Gone);
-            **other != node
-                && is_active
-                && self.answers(**other)
-                && topology.corruption(**other).is_none()
-        };
-        electorates_with(topology, node)
-            .all(|(_, voters)| voters.iter().filter(is_whole).count() * 2 > voters.len())
-    }
-
     /// Whether a node was seen recently, even a removed one: as long as it runs, it votes.
     fn answers(&self, node: NodeId) -> bool {
         let reachability = self.node_reachability.get(&node);
@@ -240,12 +226,9 @@ pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use std::collections::BTreeSet;
-
     use aryavarth_topology::{ReplicationFactor, ShardCount};
 
     use super::*;
-    use crate::heartbeat::removal_notice;
 
     fn newcomer(id: u64) -> NewNode {
         let address = |port: u64| format!("10.0.0.1:{port}").parse().unwrap();
@@ -319,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_that_returns_stays_while_a_group_needs_it() {
+    fn a_removed_node_that_returns_counts_while_it_answers() {
         let gone = |answering: &[u64]| {
             let mut known = known(1..=3, answering);
             let mut topology = Topology::clone(known.topology.as_ref().unwrap());
@@ -332,14 +315,6 @@ mod tests {
             known.topology = Some(Arc::new(topology));
             known
         };
-        let reported = |known: &Known| removal_notice(known, NodeId(2), NodeId(1));
-        let all = reported(&gone(&[2, 3, 4, 5])).unwrap();
-        assert!(all.contains("as lost"), "{all}");
-        // Shard 1 has a majority only with this node.
-        assert_eq!(reported(&gone(&[3, 4, 5])), None);
-        // Node 3 has not been seen since this node started.
-        let silent_nodes = BTreeSet::from([NodeId(3)]);
-        assert_eq!(reported(&Known { silent_nodes, ..gone(&[2, 3, 4, 5]) }), None);
         // The replica on node 3 may be corrupt.
         let mut corrupt = gone(&[2, 3, 4, 5]);
         let mut topology = Topology::clone(corrupt.topology.as_ref().unwrap());
@@ -349,11 +324,6 @@ mod tests {
         corrupt.can_do_without(&topology, NodeId(3)).unwrap();
         corrupt.silent_nodes.insert(NodeId(1));
         corrupt.can_do_without(&topology, NodeId(3)).unwrap_err();
-        corrupt.topology = Some(Arc::new(topology));
-        assert_eq!(reported(&corrupt), None);
-        assert_eq!(reported(&known(1..=3, &[])), None, "it was not removed");
-        let reported = removal_notice(&known(1..=3, &[]), NodeId(2), NodeId(0)).unwrap();
-        assert!(reported.contains("was removed"), "{reported}");
     }
 
     #[test]

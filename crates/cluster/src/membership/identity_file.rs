@@ -128,7 +128,10 @@ impl IdentityFile {
         }
         let written: Written = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         written.identity_file().map(Some).ok_or_else(|| {
-            wrong("it contradicts itself: restore it, or empty the directory and join again".into())
+            wrong(
+                "it contradicts itself: restore it, or move the directory away and join again"
+                    .into(),
+            )
         })
     }
 
@@ -307,7 +310,7 @@ mod tests {
             (
                 "format = 1\nphase = \"replacing\"\nincarnation = \"1\"\ncluster = \"7\"\nnode = 3\n\
                  shards = 16\nformer_incarnation = \"2\"",
-                "empty the directory and join again",
+                "move the directory away and join again",
             ),
             ("garbage", "expected"),
         ] {

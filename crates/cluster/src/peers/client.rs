@@ -80,6 +80,8 @@ impl Peers {
     pub(crate) fn address(&self, node: NodeId) -> Result<String, NodeError> {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let unknown = aryavarth_topology::Error::UnknownNode { node };
-        Ok(topology.node(node).ok_or(unknown)?.peer.to_string())
+        let noted = topology.node(node).map(|node| node.peer.to_string());
+        // A recovery also asks removed nodes.
+        Ok(noted.or_else(|| self.node.roster().address(node)).ok_or(unknown)?)
     }
 }

@@ -77,6 +77,8 @@ pub enum PeerRequest {
     Adopt(Vec<u8>),
     /// A step of the recovery of groups without a majority.
     Recovery(recovery::Request),
+    /// Ends a node without which the cluster was recovered.
+    Recovered(recovery::fencing::Notice),
     /// Asks for the measurements and events of the node's console, from this second since 1970 on.
     Measurements(u64),
 }
@@ -94,6 +96,8 @@ pub enum PeerResponse {
     Waiting(WaitingNode),
     Profile(Profile),
     Survivor(Box<recovery::Survivor>),
+    /// The peer addresses of further nodes that must learn of a recovery.
+    Addresses(BTreeSet<String>),
     Measurements(Option<String>),
     /// Refused for good.
     Refused(String),

@@ -1,5 +1,6 @@
 //! Requests to other nodes, and the answers to theirs.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::peers::messages::{
     CLIENT_REQUESTS, LeaderReport, PeerRequest, PeerResponse, decode, encode, retry_later,
 };
 use crate::placement::orders;
-use crate::recovery::{self, exclusion};
+use crate::recovery::{self, exclusion, fencing};
 use crate::repair::replacement_request;
 
 /// Timeout of a request that the other node can answer at once.
@@ -27,6 +28,8 @@ pub(crate) const MAJORITY_TIMEOUT: Timeout = Timeout::from_secs(20);
 
 /// How long to look for the leader of the meta group.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
+/// An operator's request outlasts this many leaders of the meta group.
+const MAX_LEADERS: usize = 4;
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -86,6 +89,9 @@ impl PeerHandler for PeerRequestHandler {
                 Some(PeerRequest::Progress(node)) => {
                     PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
                 }
+                Some(PeerRequest::Recovered(notice)) => {
+                    fencing::answer(&member, &notice).await.unwrap_or_else(|error| decline(&error))
+                }
                 _ => PeerResponse::Refused("a stranger may only ask to join".to_owned()),
             };
             encode(&answer)
@@ -115,15 +121,34 @@ impl Member {
 
     /// Sends a request to the leader of the meta group, and follows leader changes.
     pub(crate) async fn ask_meta(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
-        let deadline = Instant::now() + self.timing().of(LEADER_TIMEOUT);
+        let mut deadline = Instant::now() + self.timing().of(LEADER_TIMEOUT);
+        let mut asked = BTreeSet::new();
         loop {
+            let leader = self.known().leaders.get(&META_GROUP).copied();
             let answer = self.ask_meta_once(&question).await;
+            // A leader may work for long, and then fail. The search for the next one begins only now.
+            if matches!(question, PeerRequest::Admin(_))
+                && asked.len() < MAX_LEADERS
+                && asked.insert(leader)
+            {
+                deadline = Instant::now() + self.timing().of(LEADER_TIMEOUT);
+            }
             if !matches!(answer, PeerResponse::Later(_)) || Instant::now() >= deadline {
                 return answer;
             }
             self.heartbeats.now.notify_one();
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// The topology that the leader of the meta group knows. This node adopts it.
+    pub(crate) async fn fetch_topology(self: &Arc<Self>) -> Result<Arc<Topology>, NodeError> {
+        let news = match self.ask_meta(PeerRequest::Overview).await {
+            PeerResponse::News(news) => news,
+            other => return Err(other.refusal()),
+        };
+        self.adopt(&news.topology.ok_or(NodeError::NoCluster)?)?;
+        self.topology().ok_or(NodeError::NoCluster)
     }
 
     async fn ask_meta_once(self: &Arc<Self>, question: &PeerRequest) -> PeerResponse {
@@ -192,6 +217,7 @@ impl Member {
             }
             PeerRequest::Adopt(encoded) => self.adopt(&encoded).map(|()| PeerResponse::Done),
             PeerRequest::Recovery(request) => recovery::answer(self, request).await,
+            PeerRequest::Recovered(notice) => fencing::answer(self, &notice).await,
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
             }

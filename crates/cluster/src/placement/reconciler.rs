@@ -36,6 +36,7 @@ use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerRespo
 use crate::peers::requests::{MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
 use crate::placement::orders;
 use crate::placement::usage_watch::UsageWatch;
+use crate::planted;
 use crate::tasks::spawn;
 
 /// Interval between two looks, if nothing wakes the reconciler.
@@ -350,13 +351,20 @@ impl MetaLeadership {
             };
             observation.unfit = observation.voters.iter().filter(unfit).copied().collect();
             observed.shards.insert(*shard, observation);
+            let broken = known.broken_voters(topology, led);
+            observed.broken.extend(broken.into_iter().map(|node| (*shard, node)));
         }
         for (node, heartbeat) in known.last_seen.heartbeats() {
             for shard in &heartbeat.blocked {
                 // The node has all entries, but could not answer.
                 let observation = observed.shards.get_mut(&ShardId(*shard));
                 observation.map(|observation| observation.caught_up.remove(&node));
+                observed.broken.insert((ShardId(*shard), node));
             }
+        }
+        if planted::copies_are_not_counted() {
+            observed.broken.clear();
+            observed.nodes.values_mut().for_each(|it| *it = Reachability::Reachable);
         }
         (observed, seen)
     }

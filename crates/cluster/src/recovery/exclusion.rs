@@ -2,6 +2,7 @@
 //! entries that the cluster no longer has, and with a majority of the old members.
 //!
 //! Each survivor has their ids in the file `cluster.lost`. Later nodes get them with the topology.
+//! A lost node that has learned of the recovery has its own id there, and does not start.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,6 +21,8 @@ use crate::reserved::BACKUP_HISTORY_SETTING;
 const FILE: &str = "cluster.lost";
 /// The ids, separated by spaces.
 const SETTING: &str = "lost-nodes";
+/// Their peer addresses, separated by spaces. The nodes themselves soon leave the topology.
+pub(super) const ADDRESSES_SETTING: &str = "lost-addresses";
 
 #[derive(Serialize, Deserialize)]
 struct Written {
@@ -58,6 +61,12 @@ pub(crate) fn of(topology: &Topology) -> NodeSet {
     words.filter_map(|id| id.parse().ok()).map(NodeId).collect()
 }
 
+/// Where the nodes were that a topology excludes.
+pub(super) fn addresses(topology: &Topology) -> BTreeSet<String> {
+    let text = topology.settings().get(ADDRESSES_SETTING);
+    text.into_iter().flat_map(|text| text.split_whitespace()).map(str::to_owned).collect()
+}
+
 /// The id for a new node.
 pub(crate) fn next_node(topology: &Topology) -> NodeId {
     let free = of(topology).last().map_or(0, |last| last.0.saturating_add(1));
@@ -72,6 +81,9 @@ pub(super) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
     // The old backups may have writes that the survivors lack, so they stay as they are.
     let history = format!("{:016x}", digest((topology.cluster().0, &ids)));
     let mut changes = vec![set(SETTING, ids.join(" ")), set(BACKUP_HISTORY_SETTING, history)];
+    let mut addresses = addresses(topology);
+    addresses.extend(excluded.iter().filter_map(|id| Some(topology.node(*id)?.peer.to_string())));
+    changes.push(set(ADDRESSES_SETTING, Vec::from_iter(addresses).join(" ")));
     for node in excluded.into_iter().filter(|node| topology.node(*node).is_some()) {
         changes.push(Change::SetNodeState { node, state: NodeState::Gone });
         changes.push(Change::note_leaving(node));
@@ -88,8 +100,8 @@ pub(super) fn digest(value: impl Hash) -> u64 {
 /// Why an excluded node must end.
 pub(crate) fn notice(node: NodeId) -> String {
     format!(
-        "the cluster was recovered without node {node}: save what only this node has (`aryavarth export`), \
-         then empty the directory and let it join again"
+        "the cluster was recovered without node {node}: keep its directory, which may have writes that the \
+         cluster lacks (`aryavarth export`), and let it join again with a new one"
     )
 }
 

@@ -11,6 +11,8 @@
 //! | `plan.rs` | which groups are recovered, from what, and what they may lose |
 //! | `survivor.rs` | what each node reports and does |
 //! | `exclusion.rs` | keeps the lost nodes out |
+//! | `fencing.rs` | ends lost nodes that were only cut off |
+//! | `readmission.rs` | makes removed nodes members again, with their copies |
 //!
 //! # Invariants
 //! - No group is changed before all survivors have durably excluded the lost nodes.
@@ -19,7 +21,9 @@
 //! - A shard is emptied, or continues from an inconsistent replica, only if the confirmed plan says so.
 
 pub(crate) mod exclusion;
+pub(crate) mod fencing;
 mod plan;
+mod readmission;
 mod survivor;
 
 use std::collections::BTreeSet;
@@ -31,6 +35,7 @@ use aryavarth_topology::{META_GROUP, NodeId, Topology};
 use futures_util::future::{join_all, try_join_all};
 
 use self::plan::{Plan, Survivors};
+use self::readmission::NodeRecord;
 pub(crate) use self::survivor::{Request, Survivor, answer};
 use crate::ClusterNode;
 use crate::error::NodeError;
@@ -51,7 +56,7 @@ const MAX_ROUNDS: usize = 8;
 /// What a recovery does.
 #[derive(Clone, Debug)]
 pub struct Recovery {
-    /// For the operator: a line for each lost node, and for each recovered group.
+    /// For the operator: a line for each lost or readmitted node, and for each recovered group.
     pub lines: Vec<String>,
     /// Confirms this plan and no other.
     pub code: String,
@@ -68,6 +73,9 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
     let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
     let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
     let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
+    let records = survivors.values().map(|survivor| survivor.record.clone());
+    let readmitted: Vec<NodeRecord> =
+        records.filter(|it| it.needs_readmission(&topology)).collect();
     let plan = Plan::new(topology.shards(), survivors)?;
     if plan.groups.is_empty() || lost.is_empty() {
         let why = "nothing to recover: each shard has a majority. Remove a dead node with \
@@ -78,10 +86,16 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
     let lines = lost_nodes().map(|node| {
         format!("node {} ({}): does not answer; removed for good", node.id, node.client)
     });
-    let digest =
-        exclusion::digest((topology.cluster().0, &lost, &plan.groups, plan.inconsistent()));
+    let lines = lines.chain(readmitted.iter().map(NodeRecord::describe));
+    let digest = exclusion::digest((
+        topology.cluster().0,
+        &lost,
+        &readmitted,
+        &plan.groups,
+        plan.inconsistent(),
+    ));
     let recovery = Recovery {
-        lines: lines.chain(plan.describe()).collect(),
+        lines: lines.chain(plan.describe(&topology)).collect(),
         code: format!("{:08x}", digest >> 32),
     };
     let Some(code) = code else { return Ok(recovery) };
@@ -91,7 +105,7 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
         return Err(NodeError::Refused(why.to_owned()));
     }
     recovery.lines.iter().for_each(|line| tracing::warn!("recovery: {line}"));
-    execute(member, &topology, &nodes, lost, &plan).await.map_err(|error| {
+    execute(member, &topology, &nodes, lost, &readmitted, &plan).await.map_err(|error| {
         NodeError::Refused(format!(
             "the recovery is not finished ({error}). Once all survivors run, repeat the command without a code"
         ))
@@ -99,12 +113,17 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
     Ok(recovery)
 }
 
-/// Asks all nodes of the newest topology that any of them knows.
+/// Asks all nodes of the newest topology that any of them knows, and the removed nodes that run.
 async fn find_survivors(member: &Arc<Member>) -> Result<(Arc<Topology>, Survivors), NodeError> {
     let (mut asked, mut survivors) = (BTreeSet::new(), Survivors::new());
     loop {
         let topology = member.topology().ok_or(NodeError::NoCluster)?;
-        let new: Vec<_> = topology.nodes().map(|it| it.id).filter(|id| asked.insert(*id)).collect();
+        let mut new: Vec<NodeId> = topology.nodes().map(|it| it.id).chain([member.id()]).collect();
+        for (node, address) in survivors.values().flat_map(|survivor| &survivor.removed) {
+            member.node.roster().set_address(NodeId(*node), address.clone());
+            new.push(NodeId(*node));
+        }
+        new.retain(|id| asked.insert(*id));
         if new.is_empty() {
             // An unfinished recovery may have excluded a node on some survivors only.
             let excluded: BTreeSet<u64> =
@@ -145,6 +164,7 @@ async fn execute(
     topology: &Topology,
     nodes: &BTreeSet<u64>,
     mut lost: BTreeSet<u64>,
+    readmitted: &[NodeRecord],
     confirmed: &Plan,
 ) -> Result<(), NodeError> {
     let has_meta_group = !confirmed.groups.contains_key(&META_GROUP.0);
@@ -154,7 +174,8 @@ async fn execute(
     }
     ask_all(member, nodes, &PeerRequest::Recovery(Request::Exclude(lost.clone()))).await?;
     if has_meta_group {
-        accepted(member.ask_meta(PeerRequest::Recovery(Request::RemoveExcluded)).await)?;
+        let request = Request::RemoveExcluded(readmitted.to_vec());
+        accepted(member.ask_meta(PeerRequest::Recovery(request)).await)?;
     }
     let mut recovered = BTreeSet::new();
     for _ in 0..MAX_ROUNDS {
@@ -176,7 +197,8 @@ async fn execute(
         ask_all(member, nodes, &PeerRequest::Adopt(topology.encode())).await?;
         for (node, order) in plan.orders() {
             recovered.insert(order.shard);
-            ask(member, node, &PeerRequest::Recovery(Request::Force(order))).await?;
+            let request = Request::Force(order, readmitted.to_vec());
+            ask(member, node, &PeerRequest::Recovery(request)).await?;
         }
     }
     Err(NodeError::Refused("the plan has changed".to_owned()))

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding};
+use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding, Topology};
 
 use super::survivor::{Force, Replica, Survivor};
 use crate::error::NodeError;
@@ -183,7 +183,7 @@ impl Plan {
     }
 
     /// A line for each group: what it may lose.
-    pub fn describe(&self) -> impl Iterator<Item = String> {
+    pub fn describe(&self, topology: &Topology) -> impl Iterator<Item = String> {
         let inconsistent = self.inconsistent();
         self.groups.iter().map(move |(&shard, &(node, source))| {
             let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
@@ -194,10 +194,15 @@ impl Plan {
                 );
             };
             let last = self.best(shard).map_or(0, |(_, replica)| replica.last_index());
+            let group = topology.replicas(ShardId(shard));
+            let has_left = group.is_some_and(|group| group.holders().all(|it| it.0 != node));
             let loss = match (source, self.committed(shard).saturating_sub(last)) {
                 _ if inconsistent.contains(&shard) => "its copy IS INCONSISTENT, as it was catching up by a \
                      snapshot: keys may be old or missing, and transactions and collections incomplete"
                     .to_owned(),
+                (Source::Replica, _) if has_left => format!(
+                    "its copy IS OUTDATED, as the node had left the shard: all writes after its entry {last} ARE LOST"
+                ),
                 (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
                 (Source::Replica, missing) => format!(
                     "acknowledged writes after its entry {last} ARE LOST: {missing} or more entries"

@@ -10,6 +10,7 @@ use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use super::readmission::{self, NodeRecord};
 use super::{SILENCE, exclusion};
 use crate::error::NodeError;
 use crate::member::Member;
@@ -27,9 +28,10 @@ pub enum Request {
     /// Refused if one of these nodes answers.
     CheckSilent(BTreeSet<u64>),
     Exclude(BTreeSet<u64>),
-    /// The leader of the meta group writes the excluded nodes to the topology.
-    RemoveExcluded,
-    Force(Force),
+    /// The leader of the meta group writes the excluded nodes to the topology, and readmits these.
+    RemoveExcluded(Vec<NodeRecord>),
+    /// A recovered meta group readmits these nodes.
+    Force(Force, Vec<NodeRecord>),
 }
 
 /// Makes the receiver the only member of a group. [`Restart`] describes the fields.
@@ -46,6 +48,9 @@ pub struct Force {
 /// What a node has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Survivor {
+    pub record: NodeRecord,
+    /// The peer addresses of removed nodes that run.
+    pub removed: BTreeMap<u64, String>,
     /// Encoded.
     pub topology: Vec<u8>,
     pub excluded: BTreeSet<u64>,
@@ -86,18 +91,19 @@ pub(crate) async fn answer(
         }
         Request::CheckSilent(nodes) => check_silent(member, nodes).await?,
         Request::Exclude(nodes) => exclusion::add(member, nodes).await?,
-        Request::RemoveExcluded => {
+        Request::RemoveExcluded(readmitted) => {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
-            for change in exclusion::changes(&member.node, &topology) {
+            let mut changes = exclusion::changes(&member.node, &topology);
+            changes.extend(readmission::changes(&readmitted)?);
+            for change in changes {
                 member.meta.log(&change).await?;
             }
             member.broadcast_topology().await;
         }
         // In a task of its own: a broken connection must not reopen a group that is being changed.
-        Request::Force(order) => {
-            spawn(force(Arc::clone(member), order)).await.map_err(|error| NodeError::System {
-                operation: "recover a shard",
-                detail: error.to_string(),
+        Request::Force(order, readmitted) => {
+            spawn(force(Arc::clone(member), order, readmitted)).await.map_err(|error| {
+                NodeError::System { operation: "recover a shard", detail: error.to_string() }
             })??
         }
     }
@@ -110,8 +116,11 @@ fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<Entry>, NodeE
 
 fn report(member: &Member) -> Result<Survivor, NodeError> {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
+    let topology = member.topology().ok_or(NodeError::NoCluster)?;
     let mut survivor = Survivor {
-        topology: member.topology().ok_or(NodeError::NoCluster)?.encode(),
+        record: NodeRecord::of(member),
+        removed: readmission::running_nodes(member, &topology),
+        topology: topology.encode(),
         excluded: ids(&member.node.roster().excluded()),
         is_corrupt: member.context.store.hides_keys(),
         ..Survivor::default()
@@ -153,7 +162,11 @@ async fn check_silent(member: &Member, nodes: BTreeSet<u64>) -> Result<(), NodeE
     }
 }
 
-async fn force(member: Arc<Member>, order: Force) -> Result<(), NodeError> {
+async fn force(
+    member: Arc<Member>,
+    order: Force,
+    readmitted: Vec<NodeRecord>,
+) -> Result<(), NodeError> {
     let shard = ShardId(order.shard);
     let keeping = member.replica_changes.lock().await;
     if member.node.group(shard).is_err() {
@@ -161,7 +174,8 @@ async fn force(member: Arc<Member>, order: Force) -> Result<(), NodeError> {
     }
     member.node.stop_group(shard).await?;
     let stopped = Arc::clone(&member);
-    let restarted = blocking("recover a shard", move || restart(&stopped, &order)).await;
+    let restarted =
+        blocking("recover a shard", move || restart(&stopped, &order, &readmitted)).await;
     member.follow_group(&member.node.reopen_group(shard).await?);
     restarted??;
     member.note_replicas()?;
@@ -176,7 +190,7 @@ async fn force(member: Arc<Member>, order: Force) -> Result<(), NodeError> {
     Ok(())
 }
 
-fn restart(member: &Member, order: &Force) -> Result<(), NodeError> {
+fn restart(member: &Member, order: &Force, readmitted: &[NodeRecord]) -> Result<(), NodeError> {
     let (shard, excluded) = (ShardId(order.shard), member.node.roster().excluded());
     let is_current = last_entry(&member.data, shard)? == order.last;
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
@@ -185,7 +199,7 @@ fn restart(member: &Member, order: &Force) -> Result<(), NodeError> {
     forced::apply_all(&member.data, shard)?;
     let mut effects = WriteBatch::new();
     if shard == META_GROUP {
-        effects.set(reserved::TOPOLOGY, recovered_topology(member)?.encode());
+        effects.set(reserved::TOPOLOGY, recovered_topology(member, readmitted)?.encode());
     }
     let shards = |numbers: &BTreeSet<u16>| numbers.iter().copied().map(ShardId).collect();
     let heirs: BTreeSet<ShardId> = shards(&order.heirs);
@@ -208,12 +222,13 @@ fn restart(member: &Member, order: &Force) -> Result<(), NodeError> {
 }
 
 /// The newest topology, without the lost nodes. The reconciler adopts the new voters of the shards.
-fn recovered_topology(member: &Member) -> Result<Topology, NodeError> {
+fn recovered_topology(member: &Member, readmitted: &[NodeRecord]) -> Result<Topology, NodeError> {
     // The replica may be behind what other nodes have reported, or corrupt.
     let stored = stored_topology(&member.context.store).ok().flatten();
     let all = stored.into_iter().chain(member.topology().as_deref().cloned());
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;
     let mut changes = exclusion::changes(&member.node, &topology);
+    changes.extend(readmission::changes(readmitted)?);
     let running = topology.replicas(META_GROUP).and_then(|group| group.running.clone());
     changes.extend(running.map(|step| Change::AbortMove { shard: META_GROUP, step }));
     changes.push(Change::AdoptVoters { shard: META_GROUP, voters: [member.id()].into() });

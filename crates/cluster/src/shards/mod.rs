@@ -5,6 +5,7 @@
 //! | `local_shards.rs` | whether this node may answer for a shard: asked with every command |
 //! | `slots.rs` | which shard owns a slot |
 //! | `replicas.rs` | creates and drops replicas as the topology says |
+//! | `outdated_copies.rs` | keeps the replica of a former member while its shard lacks copies |
 //! | `splitting.rs` | splits a shard in two |
 //! | `log_purge.rs` | how much of each Raft log is kept |
 //! | `missed_entries.rs` | how long entries are kept for a member that is away |
@@ -15,6 +16,7 @@ pub(crate) mod follower_reads;
 pub(crate) mod local_shards;
 pub(crate) mod log_purge;
 mod missed_entries;
+mod outdated_copies;
 pub(crate) mod replicas;
 pub(crate) mod slots;
 pub(crate) mod splitting;

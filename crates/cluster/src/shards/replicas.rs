@@ -2,7 +2,8 @@
 //!
 //! A replica is created as soon as the topology names this node. It is dropped only if the topology
 //! does not name this node *and* the leader of the group confirms that it is no member. The
-//! topology may be old, and a voter that drops its log could undo acknowledged writes.
+//! topology may be old, and a voter that drops its log could undo acknowledged writes. While the
+//! shard lacks copies, the replica only stops serving (`outdated_copies.rs`).
 //!
 //! A replica that stopped because the disk was full is reopened once there is space.
 
@@ -21,7 +22,7 @@ use crate::health::local::Liveness;
 use crate::member::Member;
 use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
-use crate::shards::splitting;
+use crate::shards::{outdated_copies, splitting};
 use crate::tasks::blocking;
 
 /// Interval between two checks, if the topology does not change.
@@ -54,7 +55,7 @@ impl Relapses {
                 %shard,
                 "replica keeps stopping. Its log may contradict those of other nodes after a disk was rolled \
                  back: save what only this node has (`aryavarth export` on a copy of its directory), remove the \
-                 node, and let it join again with an empty directory"
+                 node, and let it join again with a new directory"
             );
         }
         true
@@ -99,8 +100,8 @@ impl ReplicaMaintainer {
             let served = self.member.context.shards.of(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
-                // The group may have no replica to serve and still exist: the disk was too full to
-                // drop it.
+                // The group may have no replica to serve and still exist: it is kept as an outdated
+                // copy, or the disk was too full to drop it.
                 (false, _) if self.member.node.group(shard).is_ok() => {
                     self.drop_replica(shard).await
                 }
@@ -130,7 +131,7 @@ impl ReplicaMaintainer {
             return Ok(());
         }
         let group = match self.member.node.group(shard) {
-            // It could not be dropped before. Its log and its keys belong together.
+            // It was not dropped before. Its log and its keys belong together.
             Ok(group) => group,
             // If there is a log already, a split has just created it, with all its keys.
             Err(_) => self.member.node.create_group(shard).await?,
@@ -145,6 +146,11 @@ impl ReplicaMaintainer {
     }
 
     async fn drop_replica(&self, shard: ShardId) -> Result<(), NodeError> {
+        let is_served = self.member.context.shards.of(shard).group().is_some();
+        if !is_served && outdated_copies::is_needed(&self.member, shard, None) {
+            let has_stopped = is_stopped(&self.member.node.group(shard)?);
+            return if has_stopped { self.reopen(shard).await } else { Ok(()) };
+        }
         let Some(leader) =
             self.member.leader_of(shard).filter(|leader| *leader != self.member.id())
         else {
@@ -155,7 +161,7 @@ impl ReplicaMaintainer {
         let answer =
             self.member.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
-        let LeaderReport { voters, learners, changing: false, .. } = *led else {
+        let LeaderReport { voters, learners, changing: false, .. } = &*led else {
             return Ok(());
         };
         let me = self.member.id().0;
@@ -165,6 +171,12 @@ impl ReplicaMaintainer {
             return Ok(());
         }
         self.member.context.shards.of(shard).set_group(None);
+        if outdated_copies::is_needed(&self.member, shard, Some(&led)) {
+            if is_served {
+                tracing::info!(%shard, "outdated replica kept until the shard has all its copies");
+            }
+            return Ok(());
+        }
         self.member.node.remove_group(shard).await?;
         drop(keeping);
         self.clear(shard).await?;
@@ -217,7 +229,7 @@ impl ReplicaMaintainer {
     }
 }
 
-fn names(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
+pub(super) fn names(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
     let group = topology.replicas(shard);
     group.is_some_and(|group| group.holders().any(|holder| holder == node))
 }

@@ -252,22 +252,21 @@ async fn have_led(node: Arc<Node>, shard: ShardId) {
 /// Whether a replica here still has the keys of `shard`, because it has not applied the split
 /// yet.
 pub(crate) fn covers(member: &Member, shard: ShardId) -> bool {
-    let first = member.identity_file.lock().phase.sharding();
-    let Some(first) = first.map(aryavarth_topology::Sharding::first) else { return false };
-    for group in member.node.groups() {
-        let mut own = first;
-        let here = group.shard();
-        if here == META_GROUP || here == shard {
-            continue;
-        }
+    let mut replicas = member.node.groups().into_iter().map(|group| group.shard());
+    replicas.any(|here| here != shard && covered_by(member, here).any(|it| it == shard))
+}
+
+/// The shards whose keys a replica here has: its own, and those that it may yet split off.
+pub(super) fn covered_by(member: &Member, here: ShardId) -> impl Iterator<Item = ShardId> {
+    let sharding = member.identity_file.lock().phase.sharding();
+    let numbers = sharding.filter(|_| here != META_GROUP).and_then(|sharding| {
+        let mut own = sharding.first();
         own.open(here);
         // The store may be ahead of the replicas.
         member.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
-        if own.numbers_of(here).is_some_and(|mut numbers| numbers.any(|n| n == shard)) {
-            return true;
-        }
-    }
-    false
+        own.numbers_of(here)
+    });
+    numbers.into_iter().flatten()
 }
 
 /// The voters of a group, and their addresses.

@@ -14,6 +14,7 @@ use crate::health::local::LocalHealth;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
 use crate::shards::follower_reads::FollowerReads;
+use crate::shards::replicas::names;
 use crate::tasks::spawn;
 
 /// Interval between two checks.
@@ -52,6 +53,11 @@ impl StartupCatchUp {
         let groups = self.node.groups();
         let mut behind: Vec<ShardId> = groups.iter().map(|group| group.shard()).collect();
         while !self.lifetime.is_stopping() {
+            if let Some(topology) = self.knowledge.topology() {
+                // An outdated copy never catches up.
+                let is_new = |shard| topology.replicas(shard).is_none();
+                behind.retain(|it| is_new(*it) || names(&topology, *it, self.knowledge.id()));
+            }
             // All at once: each takes several round trips.
             let check = |shard| {
                 (

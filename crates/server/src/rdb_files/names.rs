@@ -21,12 +21,13 @@ const BACKUPS: &str = "backups";
 const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
-const OWN: [&str; 12] = [
+const OWN: [&str; 13] = [
     SEGMENTS,
     "logs",
     NODE_FILE,
     "cluster.topology",
     "cluster.marks",
+    "cluster.lost",
     "cluster.version",
     HANDOVER,
     found::MARK,

@@ -404,7 +404,7 @@ fn report_ends(nodes: &mut [Process], directory: &Path) -> usize {
                 if status.code() == Some(i32::from(Exit::Refused.code())) {
                     let own = directory.join(format!("node-{number}"));
                     text.push_str(&format!(
-                        ". If it was removed from the cluster, delete {} to let it join again",
+                        ". If it was removed from the cluster, move {} away to let it join again",
                         own.display()
                     ));
                 }

@@ -1,0 +1,149 @@
+//! Ends the lost nodes of a recovery, if they were only cut off. They may have removed the survivors
+//! meanwhile, and then never contact them again. So the survivors contact them.
+//!
+//! ```text
+//!  voter of the meta group ── notice ──▶ each address of a lost node
+//!                                          ├─ it knows further nodes: it names them, and waits for the next notice
+//!                                          └─ it notes its own exclusion on its disk, and ends
+//! ```
+//!
+//! # Invariant
+//! - If two parts of a cluster have each recovered without the other, exactly one of them ends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth_replication::{Error, Timeout};
+use aryavarth_topology::{NodeSet, Topology};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::{SILENCE, exclusion};
+use crate::error::NodeError;
+use crate::heartbeat::votes_in_meta;
+use crate::member::Member;
+use crate::membership::joining;
+use crate::peers::messages::{AdminRequest, PeerRequest, PeerResponse, decode, encode};
+
+/// Interval between two notices to an address.
+const INTERVAL: Timeout = Timeout::from_secs(2);
+
+/// Says that a cluster was recovered.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Notice {
+    cluster: u64,
+    excluded: BTreeSet<u64>,
+    /// The addresses of lost nodes that the sender knows.
+    addresses: BTreeSet<String>,
+}
+
+impl Notice {
+    /// Whether it ends a node whose topology excludes `own`.
+    fn ends(&self, node: u64, own: &BTreeSet<u64>) -> bool {
+        if own.is_subset(&self.excluded) || own.is_superset(&self.excluded) {
+            return self.excluded.contains(&node);
+        }
+        // Both parts were recovered. The one that has excluded fewer nodes goes on.
+        (self.excluded.len(), &self.excluded) < (own.len(), own)
+    }
+}
+
+fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+/// The peer addresses of the nodes that a topology does not exclude.
+fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
+    let excluded = exclusion::of(topology);
+    let members = topology.nodes().filter(|node| !excluded.contains(&node.id));
+    members.map(|node| node.peer.to_string()).collect()
+}
+
+pub(crate) async fn answer(member: &Member, notice: &Notice) -> Result<PeerResponse, NodeError> {
+    let topology = member.topology().ok_or(NodeError::NoCluster)?;
+    let id = member.id();
+    if notice.cluster != topology.cluster().0 || !notice.ends(id.0, &ids(&exclusion::of(&topology)))
+    {
+        return Ok(PeerResponse::Done);
+    }
+    let unknown = &addresses_of_members(&topology) - &notice.addresses;
+    if !unknown.is_empty() {
+        return Ok(PeerResponse::Addresses(unknown));
+    }
+    // A service manager restarts the process, which must not serve until the next notice.
+    let noted = exclusion::add(member, [id.0].into()).await;
+    member.context.host.shutdown(NodeError::Refused(exclusion::notice(id)));
+    noted.map(|()| PeerResponse::Done)
+}
+
+/// The task that sends the notices.
+pub(crate) struct Fencer {
+    member: Arc<Member>,
+    /// Those of the topology, and those that lost nodes have named.
+    addresses: BTreeSet<String>,
+}
+
+impl Fencer {
+    pub(crate) fn new(member: &Arc<Member>) -> Fencer {
+        Fencer { member: Arc::clone(member), addresses: BTreeSet::new() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.member.lifetime.is_stopping() {
+            self.member.lifetime.rest(self.member.timing().of(INTERVAL)).await;
+            let votes = votes_in_meta(&self.member.known(), self.member.id());
+            if let Some(topology) = self.member.topology().filter(|_| votes) {
+                self.notify_all(&topology).await;
+            }
+        }
+    }
+
+    async fn notify_all(&mut self, topology: &Topology) {
+        let logged = exclusion::addresses(topology);
+        if logged.is_empty() {
+            return;
+        }
+        self.addresses.extend(logged.iter().cloned());
+        let notice = encode(&PeerRequest::Recovered(Notice {
+            cluster: topology.cluster().0,
+            excluded: ids(&exclusion::of(topology)),
+            addresses: self.addresses.clone(),
+        }));
+        let timeout = self.member.timing().of(SILENCE);
+        let targets = &self.addresses - &addresses_of_members(topology);
+        let sent =
+            targets.iter().map(|to| tokio::time::timeout(timeout, self.send(to, notice.clone())));
+        let answers = join_all(sent).await;
+        for answer in answers.into_iter().flatten().flatten() {
+            if let Some(PeerResponse::Addresses(further)) = decode(&answer) {
+                tracing::warn!("a node that the recovery took for lost still runs: ending it");
+                self.addresses.extend(further);
+            }
+        }
+        if self.addresses != logged {
+            let name = exclusion::ADDRESSES_SETTING.to_owned();
+            let old = topology.settings().get(&name).cloned();
+            let new = Some(Vec::from_iter(self.addresses.clone()).join(" "));
+            // If this fails, the next round repeats it.
+            self.member
+                .ask_meta(PeerRequest::Admin(AdminRequest::SetSetting { name, old, new }))
+                .await;
+        }
+    }
+
+    /// Sends as a process without an id, because no connection of a node reaches an excluded one.
+    async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
+        let options = &self.member.context.options;
+        let incarnation = self.member.identity.incarnation;
+        #[cfg(feature = "simulated-cluster")]
+        if let Some(simulated) = &options.simulated {
+            let from = self.member.id();
+            return simulated
+                .network
+                .send_join_request_from(from, incarnation, address, notice)
+                .await;
+        }
+        joining::say(options, incarnation, address, notice).await
+    }
+}
