@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use super::client_protocol::host_name;
 use super::clients::Running;
+use super::copy_checker::CopyChecker;
 use super::network_faults::FaultyNetwork;
 use super::raft_checker::RaftChecker;
 use super::trace::{Events, Trace};
@@ -75,6 +76,7 @@ impl NodeLocations {
 pub struct Environment {
     pub trace: Trace,
     pub raft_checker: RaftChecker,
+    pub copy_checker: CopyChecker,
     pub network: SimNetwork,
     /// The faults of `network`.
     pub faulty_network: FaultyNetwork,
@@ -91,6 +93,7 @@ impl Environment {
         let faulty_network = FaultyNetwork::new(random, trace.clone(), node_locations.clone());
         Environment {
             raft_checker: RaftChecker::new(trace.clone(), sharding.most()),
+            copy_checker: CopyChecker::new(trace.clone()),
             trace,
             network: SimNetwork::new(Arc::new(faulty_network.clone())),
             faulty_network,
@@ -429,6 +432,9 @@ impl Machine {
         };
         self.environment.trace.note(format_args!("m{} crashes: {plan:?}", self.id));
         alive.store(false, Ordering::SeqCst);
+        if let Some(node) = self.environment.node_locations.newest(self.id) {
+            self.environment.copy_checker.crashed(node);
+        }
         self.disk = self.disk.crashed_image(plan);
         self.clock.0 = host.now();
         self.environment.network.close(&address(self.id).to_string());
@@ -527,6 +533,7 @@ impl Machine {
         let watcher = LogWatcher {
             disk: self.disk.clone(),
             raft_checker: self.environment.raft_checker.clone(),
+            copy_checker: self.environment.copy_checker.clone(),
             alive: Arc::clone(alive),
             machine: self.id,
             node_locations: self.environment.node_locations.clone(),

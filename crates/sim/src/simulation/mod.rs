@@ -24,6 +24,7 @@
 //! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs`, `recovery.rs` | faults, and their ends |
 //! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
 //! | `raft_checker.rs`, `watched_store.rs` | checks what the groups do to their logs |
+//! | `copy_checker.rs` | checks that no copy is dropped that its shard needs |
 //! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
 //! | `failover.rs` | if the status is `ok` with slow followers, a failure stops writes only briefly |
 //! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
@@ -35,6 +36,7 @@ mod client_protocol;
 mod clients;
 mod cluster;
 mod collections;
+mod copy_checker;
 mod disk_corruption;
 mod expiry;
 mod failover;

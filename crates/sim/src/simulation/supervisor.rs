@@ -203,7 +203,7 @@ impl Supervisor {
         let text = why.to_string();
         let was_lost = text.contains("was removed from the cluster");
         if cluster.takes_for_lost() && was_lost {
-            match is_spared(cluster, id) {
+            match text.contains("empty the directory") && is_spared(cluster, id) {
                 true => self.wipe_and_join(cluster, id).await,
                 // What it has may be needed, as another disk is corrupt, which the cluster may not know.
                 false => self.start_soon(cluster, id),

@@ -17,6 +17,7 @@ use aryavarth_replication::store::{Chunks, NodeStore, ShardData, ShardInstall};
 use aryavarth_replication::{EngineStore, EntryId, NodeId, ShardId};
 use aryavarth_server::simulation;
 
+use super::copy_checker::CopyChecker;
 use super::machine::{MachineId, NodeLocations};
 use super::raft_checker::{Durability, Found, RaftChecker, Seen};
 
@@ -27,6 +28,7 @@ pub struct Watch {
     pub node: NodeId,
     /// Where it is written down.
     pub raft_checker: RaftChecker,
+    pub copy_checker: CopyChecker,
     /// False once the node was killed.
     pub alive: Arc<AtomicBool>,
 }
@@ -48,6 +50,7 @@ pub struct LogWatcher {
     pub disk: SimDisk,
     /// Where it is written down.
     pub raft_checker: RaftChecker,
+    pub copy_checker: CopyChecker,
     /// False once it was killed.
     pub alive: Arc<AtomicBool>,
     /// Which machine it is.
@@ -71,7 +74,8 @@ impl simulation::Watcher for LogWatcher {
         self.node_locations.note(self.machine, node)?;
         self.report(node, store)?;
         let (raft_checker, alive) = (self.raft_checker.clone(), Arc::clone(&self.alive));
-        let watch = Watch { node, raft_checker, alive };
+        self.copy_checker.started(node);
+        let watch = Watch { node, raft_checker, copy_checker: self.copy_checker.clone(), alive };
         Ok(Arc::new(WatchedStore { store: store.clone(), watch }))
     }
 }
@@ -225,6 +229,7 @@ impl EntryLog for WatchedLog {
         self.watch.report(|raft_checker, node| {
             for entry in entries.iter().filter(|entry| Some(entry.id.index) <= last) {
                 raft_checker.appended(node, self.shard, &Seen::new(entry));
+                self.watch.copy_checker.appended(node, self.shard, entry);
             }
         });
         outcome
@@ -295,7 +300,11 @@ impl EntryLog for WatchedLog {
     }
 
     fn forget(&self) -> Result<()> {
+        let was_complete = self.log.state().applied.is_some();
         self.log.forget()?;
+        if was_complete {
+            self.watch.report(|_, node| self.watch.copy_checker.erased(node, self.shard));
+        }
         self.watch.report(|raft_checker, node| raft_checker.forgot(node, self.shard));
         Ok(())
     }

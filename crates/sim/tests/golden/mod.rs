@@ -51,10 +51,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod catching_up;
+mod copies;
 mod lasting_faults;
 mod node_logs;
 mod recovery;
 mod script;
+mod transfers;
 
 use std::path::Path;
 

@@ -10,17 +10,26 @@ const KEYS: std::ops::Range<u32> = 0..24;
 const NOTHING: &str = "nothing to recover";
 
 #[track_caller]
-fn expect(session: &mut Session, line: &str, reply: &str) {
+pub fn expect(session: &mut Session, line: &str, reply: &str) {
     let reply: Vec<&str> = reply.lines().collect();
     assert_eq!(session.follow(line, &reply), reply, "{line}\n{}", session.perform("!table"));
 }
 
-fn perform(session: &mut Session, lines: &str) {
+pub fn perform(session: &mut Session, lines: &str) {
     lines.split("; ").for_each(|line| expect(session, line, ""));
 }
 
+#[track_caller]
+pub fn await_table(session: &mut Session, holds: impl Fn(&str) -> bool) {
+    let has_come = (0..500).any(|_| {
+        perform(session, "!sleep 250ms");
+        holds(&session.perform("!table"))
+    });
+    assert!(has_come, "{}", session.perform("!table"));
+}
+
 /// One node with all keys.
-fn begin(settings: &str) -> Session {
+pub fn begin(settings: &str) -> Session {
     let mut session = Session::new();
     perform(&mut session, &format!("{settings}; !routing forward; !start 1"));
     KEYS.for_each(|key| expect(&mut session, &format!("~> SET {key} old"), "OK"));
@@ -28,7 +37,7 @@ fn begin(settings: &str) -> Session {
 }
 
 /// Recovers if that is needed, and returns the plan.
-fn recover(session: &mut Session) -> String {
+pub fn recover(session: &mut Session) -> String {
     let plan = session.perform("!recover");
     eprintln!("{plan}");
     if !plan.contains(NOTHING) {
@@ -38,7 +47,7 @@ fn recover(session: &mut Session) -> String {
 }
 
 /// Asserts that exactly those keys are lost of which the plan says so, and that all can be written.
-fn check_keys(session: &mut Session, plan: &str) {
+pub fn check_keys(session: &mut Session, plan: &str) {
     for key in KEYS {
         let slot = Slot::of(key.to_string().as_bytes()).number();
         let is_lost = plan.lines().filter(|line| line.contains("ALL ITS KEYS")).any(|line| {
@@ -154,6 +163,43 @@ fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
     assert!(outcomes.len() < 20, "the warning never ends: {outcomes:?}");
     assert!(outcomes.iter().any(|(new, _)| (1..KEYS.len()).contains(new)), "{outcomes:?}");
     assert!(outcomes.iter().all(|(new, warns)| *new == 0 || *warns), "{outcomes:?}");
+}
+
+/// Waits until these machines have ended because of a recovery. They do not start again.
+fn expect_fenced(session: &mut Session, machines: &[u64]) {
+    let notice = "the cluster was recovered without node <any>";
+    machines.iter().for_each(|it| expect(session, &format!("~!ended {it}"), notice));
+    machines.iter().for_each(|it| perform(session, &format!("!crash {it}")));
+    machines.iter().for_each(|it| expect(session, &format!("!start {it}"), notice));
+}
+
+#[test]
+fn a_majority_that_has_removed_the_survivors_ends_with_its_new_nodes() {
+    let mut session = begin("!shards 1");
+    perform(&mut session, "!start 2 3; !sleep 3000ms; !start 4 5; !sleep 4000ms; !cut 1 2 3 | 4 5");
+    expect(&mut session, "~!admin remove 4 lost", "OK");
+    expect(&mut session, "~!admin remove 5 lost", "OK");
+    await_table(&mut session, |table| !table.contains("gone"));
+    perform(&mut session, "!start 6; !cut 1 2 3 6 | 4 5; @4");
+    let plan = recover(&mut session);
+    perform(&mut session, "!sleep 3000ms; !crash 4; !crash 5; !start 4 5; !sleep 3000ms");
+    expect(&mut session, "!ended 1", "no");
+    perform(&mut session, "!repair");
+    expect_fenced(&mut session, &[1, 2, 3, 6]);
+    check_keys(&mut session, &plan);
+}
+
+#[test]
+fn of_two_recovered_parts_the_smaller_one_ends() {
+    let mut session = begin("!shards 3; !factor 1");
+    perform(&mut session, "!start 2 3; !sleep 8000ms; !cut 1 2 | 3; @3");
+    assert!(!recover(&mut session).contains(NOTHING));
+    perform(&mut session, "@1");
+    let plan = recover(&mut session);
+    assert!(!plan.contains(NOTHING));
+    perform(&mut session, "!repair; !sleep 15000ms");
+    expect_fenced(&mut session, &[3]);
+    check_keys(&mut session, &plan);
 }
 
 #[test]

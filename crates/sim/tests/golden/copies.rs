@@ -1,0 +1,187 @@
+//! No copy is dropped while its shard has too few, and no message advises that. The simulation
+//! checks each step; these tests have the lasting faults that its seeds lack.
+
+use aryavarth::disk::sim::Random;
+use aryavarth::planted::{Planted, plant};
+
+use super::recovery::{await_table, begin, check_keys, expect, perform, recover};
+use super::script::Session;
+
+/// Shard 1 is on nodes 1 to 3.
+fn three_nodes() -> Session {
+    let mut session = begin("!shards 1");
+    perform(&mut session, "!start 2 3");
+    await_voters(&mut session, "1 2 3");
+    session
+}
+
+#[track_caller]
+fn await_voters(session: &mut Session, voters: &str) {
+    let line = format!("shard 1 on {voters},");
+    await_table(session, |table| table.contains(&line) && !table.contains("moves"));
+}
+
+/// Node 3 is off and removed, and node 4 has its place.
+fn with_a_removed_node() -> Session {
+    let mut session = three_nodes();
+    perform(&mut session, "!crash 3");
+    expect(&mut session, "~!admin remove 3 lost", "OK");
+    perform(&mut session, "!start 4");
+    await_table(&mut session, |table| !table.contains("node 3"));
+    session
+}
+
+/// Node 2 is drained while the copy on node 3 is missing.
+fn drain_waits_for(fault: &str, remedy: &str) {
+    let mut session = three_nodes();
+    perform(&mut session, &format!("!start 4; {fault}"));
+    let write = format!("~> SET large {}", "x".repeat(2000));
+    (0..60).for_each(|_| expect(&mut session, &write, "OK"));
+    perform(&mut session, "!sleep 9000ms");
+    expect(&mut session, "~!admin drain 2", "OK");
+    perform(&mut session, "!sleep 5000ms");
+    await_table(&mut session, |table| table.contains("shard 1 on 1 2 3,"));
+    perform(&mut session, remedy);
+    await_voters(&mut session, "1 3 4");
+}
+
+#[test]
+fn a_drain_waits_for_a_dead_node() {
+    drain_waits_for("!crash 3", "!start 3");
+}
+
+#[test]
+fn a_drain_waits_for_a_stopped_copy_on_a_reachable_node() {
+    drain_waits_for("!fill 3", "!free 3");
+}
+
+#[test]
+#[should_panic(expected = "drops the sound copy on node 2")]
+fn a_drain_that_does_not_wait_is_found() {
+    plant(Some(Planted::CopiesNotCounted));
+    a_drain_waits_for_a_dead_node();
+}
+
+#[test]
+fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
+    let mut session = three_nodes();
+    perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !crash 4; !sleep 3000ms");
+    expect(&mut session, "~!admin remove 3 lost", "OK");
+    await_voters(&mut session, "1 2 5");
+}
+
+#[test]
+fn a_node_that_was_removed_as_lost_returns_until_another_has_its_copies() {
+    let mut session = three_nodes();
+    perform(&mut session, "!crash 3");
+    expect(&mut session, "~!admin remove 3 lost", "OK");
+    perform(&mut session, "!start 3");
+    await_table(&mut session, |table| table.contains("node 3 draining"));
+    expect(&mut session, "!ended 3", "no");
+    perform(&mut session, "!start 4");
+    expect(&mut session, "~!ended 3", "node 3 was removed from the cluster: empty <any>");
+}
+
+#[test]
+fn a_removed_directory_is_kept_while_a_shard_lacks_a_copy() {
+    let mut session = with_a_removed_node();
+    perform(&mut session, "!crash 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
+    let ending = |session: &mut Session| session.perform("!start 3");
+    assert!(ending(&mut session).contains("keep its directory"));
+    perform(&mut session, "!start 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
+    assert!(ending(&mut session).contains("empty the directory"));
+}
+
+#[test]
+fn a_recovery_uses_the_directory_of_a_removed_node() {
+    for through in [5, 3] {
+        let mut session = three_nodes();
+        perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3");
+        expect(&mut session, "~!admin remove 3 lost", "OK");
+        await_table(&mut session, |table| !table.contains("node 3"));
+        await_voters(&mut session, "1 2 4");
+        perform(&mut session, "!sleep 1000ms; !crash 1; !crash 2; !crash 4; !sleep 3000ms");
+        // At its second start, the node knows that it was removed.
+        perform(&mut session, &format!("!start 3; !sleep 3000ms; !crash 3; !start 3; @{through}"));
+        let plan = recover(&mut session);
+        assert!(plan.contains("continues on node 3; its copy IS OUTDATED"), "{plan}");
+        check_keys(&mut session, "");
+        perform(&mut session, "!start 6");
+        await_voters(&mut session, "3 5 106");
+    }
+}
+
+#[test]
+fn a_meta_group_with_a_majority_readmits_a_removed_node() {
+    let mut session = three_nodes();
+    perform(&mut session, "!start 4 5 6; !sleep 4000ms; !crash 3");
+    expect(&mut session, "~!admin remove 3 lost", "OK");
+    await_table(&mut session, |table| !table.contains("node 3"));
+    perform(&mut session, "!crash 1; !crash 2; !sleep 4000ms; !start 3; @6");
+    let plan = recover(&mut session);
+    assert!(plan.contains("becomes a member again") && !plan.contains("meta group"), "{plan}");
+    assert!(!plan.contains("OUTDATED"), "{plan}");
+    await_table(&mut session, |table| table.contains("node 3 active") && !table.contains("gone"));
+    check_keys(&mut session, "");
+}
+
+#[test]
+fn the_second_survivor_of_a_recovery_keeps_its_copy() {
+    let mut session = begin("!shards 1; !factor 5");
+    perform(&mut session, "!start 2 3 4 5");
+    await_voters(&mut session, "1 2 3 4 5");
+    perform(&mut session, "!sleep 2000ms; !crash 1; !crash 2; !crash 3; @5");
+    recover(&mut session);
+    await_voters(&mut session, "4");
+    check_keys(&mut session, "");
+    perform(&mut session, "!sleep 5000ms; !crash 4");
+    assert!(recover(&mut session).contains("IS OUTDATED"));
+    check_keys(&mut session, "");
+}
+
+/// A node fails at some moment of a repair. It returns, or is removed as lost.
+fn fail_during_a_repair(seed: u64) {
+    let mut random = Random::new(seed);
+    let mut session = begin(if random.chance(500) { "!shards 6" } else { "!growing 6" });
+    perform(&mut session, "!start 2 3 4; !sleep 10000ms");
+    let nodes = random.choose(3, &[1, 2, 3, 4]);
+    let [first, second, through] = nodes[..] else { unreachable!() };
+    eprintln!("seed {seed}: {nodes:?}");
+    perform(&mut session, &format!("@{through}"));
+    let is_first_lost = seed % 3 == 1;
+    match seed % 3 {
+        0 => expect(&mut session, &format!("~!admin drain {first}"), "OK"),
+        1 => {
+            perform(&mut session, &format!("!crash {first}"));
+            expect(&mut session, &format!("~!admin remove {first} lost"), "OK");
+        }
+        _ => perform(&mut session, "!start 5"),
+    }
+    perform(
+        &mut session,
+        &format!("!sleep {}ms; !crash {second}; !sleep 10000ms", random.below(700)),
+    );
+    if is_first_lost || seed % 2 == 1 {
+        perform(&mut session, &format!("!start {second}"));
+    } else {
+        expect(&mut session, &format!("~!admin remove {second} lost"), "OK");
+    }
+    perform(&mut session, "!sleep 5000ms; !start 6");
+    await_table(&mut session, |table| {
+        let mut shards = table.lines().filter(|line| line.starts_with("shard"));
+        ["gone", "moves", "nobody"].iter().all(|word| !table.contains(word))
+            && shards.all(|line| line.split(' ').count() >= 9)
+    });
+    check_keys(&mut session, "");
+}
+
+#[test]
+fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
+    fail_during_a_repair(0);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_second_fault_during_any_repair_costs_no_other_copy() {
+    (1..18).for_each(fail_during_a_repair);
+}
