@@ -10,7 +10,7 @@ use aryavarth_replication::{Timeout, Timing};
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, Mode, NodeId};
-use aryavarth_write_path::{BatchError, BatchId, Locked, Readiness, State, WriteQueues};
+use aryavarth_write_path::{BatchError, BatchId, Locked, QueueId, Readiness, State, WriteQueues};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::caller::Sender;
@@ -46,8 +46,8 @@ pub struct Data {
     pub eviction: Eviction,
     pub shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
-    /// See [`released_locks`](Data::released_locks).
-    pub(crate) released_locks: AtomicU64,
+    /// See [`lock_changes`](Data::lock_changes).
+    lock_changes: AtomicU64,
     /// `None` unless the store has the keyspace of the change stream.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
@@ -83,7 +83,7 @@ impl Data {
             eviction,
             shutdown: Shutdown::default(),
             host: Box::new(host),
-            released_locks: AtomicU64::new(0),
+            lock_changes: AtomicU64::new(0),
             unchanged: Mutex::default(),
             changes,
         }
@@ -178,10 +178,22 @@ impl Data {
         lease.is_some_and(|lease| state.lead(lease.term) == Readiness::Ready)
     }
 
-    /// Number of released write locks that commands have waited for. When it changes, these are retried.
+    /// Number of [announced](Data::announce_lock_change) changes.
     #[inline]
-    pub fn released_locks(&self) -> u64 {
-        self.released_locks.load(Ordering::Acquire)
+    pub fn lock_changes(&self) -> u64 {
+        self.lock_changes.load(Ordering::Acquire)
+    }
+
+    /// Wakes the commands that wait because others use their keys.
+    pub fn announce_lock_change(&self) {
+        self.lock_changes.fetch_add(1, Ordering::Release);
+        self.host.wake_workers();
+    }
+
+    /// Refuses the commands that wait for the caller's lock of all keys of a queue, until its release.
+    pub fn declare_busy(&self, queue_id: QueueId) {
+        self.write_queues.of(queue_id).lock().locks().declare_busy();
+        self.announce_lock_change();
     }
 
     /// Runs `work` while all keys are [locked](WriteLock).

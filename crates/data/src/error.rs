@@ -8,6 +8,21 @@ use aryavarth_values::hyperloglog::HyperLogLogError;
 use aryavarth_values::integer;
 use aryavarth_write_path::BatchError;
 
+/// Why a request must run again from its start. The run so far is undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// Records that are not in memory. Another thread fetches them.
+    Records,
+    /// Reads that wait for the disk, because they are too many to repeat after a miss.
+    BlockingReads,
+    /// The lock that keeps a follower from applying entries, because it reads several records.
+    RecordsLock,
+    /// A thread that serves no other client, because it takes long or must wait.
+    OtherThread,
+    /// Another turn, after the other connections of its worker.
+    NextTurn,
+}
+
 /// Why a command failed. The reply is its text, which begins with the code.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CommandError {
@@ -32,6 +47,12 @@ pub enum CommandError {
     /// The command had no effect. Another attempt may succeed, at the leader of the shard or later.
     #[error("{0}")]
     Retry(Cow<'static, str>),
+    /// The server runs the request again, so the client gets no reply yet.
+    #[error("TRYAGAIN The request was interrupted; nothing was written")]
+    Again(Needs),
+    /// The request has met a limit that Redis does not have. Applications do not expect this error.
+    #[error("{0}")]
+    Limit(Cow<'static, str>),
     /// Another text, with its code.
     #[error("{0}")]
     Text(Cow<'static, str>),
@@ -41,6 +62,13 @@ pub enum CommandError {
     /// The store could not be read.
     #[error("IOERR {0}")]
     Store(#[from] aryavarth::Error),
+}
+
+impl From<Needs> for CommandError {
+    #[inline]
+    fn from(needs: Needs) -> CommandError {
+        CommandError::Again(needs)
+    }
 }
 
 impl From<HyperLogLogError> for CommandError {
@@ -73,6 +101,18 @@ impl CommandError {
     /// A fixed text, with its code, for a command that had no effect and may be sent again.
     pub const fn retry(text: &'static str) -> CommandError {
         CommandError::Retry(Cow::Borrowed(text))
+    }
+
+    /// A fixed text, with its code, for a [limit](CommandError::Limit) of this server.
+    pub const fn limit(text: &'static str) -> CommandError {
+        CommandError::Limit(Cow::Borrowed(text))
+    }
+
+    /// Whether it stops and undoes the whole script or transaction of its command. The errors that
+    /// Redis has too undo nothing.
+    pub fn undoes_unit(&self) -> bool {
+        use CommandError::{Again, Batch, Limit, Retry, Store};
+        matches!(self, Again(_) | Limit(_) | Retry(_) | Batch(_) | Store(_))
     }
 
     /// Whether the command had no effect and may be sent again. The text does not say so: a script
@@ -114,7 +154,7 @@ impl CommandError {
 }
 
 pub const RESERVED: CommandError =
-    CommandError::text("ERR keys that begin with \\0aryavarth\\0 are the server's own");
+    CommandError::limit("ERR keys that begin with \\0aryavarth\\0 are the server's own");
 
 /// The reply while a node starts, or the data of a Redis is loaded. Client libraries repeat the command.
 pub const LOADING: CommandError =
@@ -133,8 +173,7 @@ pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
 
 /// The reply to a command that would copy too much.
-pub const NO_MEMORY: CommandError = CommandError::text(NO_MEMORY_TEXT);
-/// The error of a script begins with it, too, if one of its commands has failed so.
+pub const NO_MEMORY: CommandError = CommandError::limit(NO_MEMORY_TEXT);
 pub const NO_MEMORY_TEXT: &str =
     "ERR The command needs more memory than is left for clients (maxmemory-clients)";
 

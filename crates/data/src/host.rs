@@ -14,7 +14,7 @@ pub trait Host: Send + Sync {
     /// Called when a client writes a key, and wants no invalidation for that.
     fn note_own_write(&self, client: ClientId, key: &[u8]);
 
-    /// Wakes all workers, so that they retry the commands that wait for a lock.
+    /// Wakes all workers, so that they retry the commands that wait for a lock or for the eviction.
     fn wake_workers(&self);
 
     /// Asks a worker to serve the commands that wait for written keys of this queue.

@@ -55,8 +55,11 @@ impl ClientMemory {
     }
 
     /// Ends the charge of a reply, as the buffer belongs to a client from now on.
+    #[inline]
     pub fn hand_over(&self, reply: &Reply<'_>) {
-        self.change(reply.charged(), 0);
+        if reply.charged() > 0 {
+            self.change(reply.charged(), 0);
+        }
     }
 
     /// Updates the total for a client whose memory has changed.

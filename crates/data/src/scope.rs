@@ -22,7 +22,7 @@ use crate::ReadFrom;
 use crate::error::CommandError;
 
 /// The error for a client that would take the keys of one node for all.
-pub const NEEDS_ALL_SHARDS: CommandError = CommandError::text(
+pub const NEEDS_ALL_SHARDS: CommandError = CommandError::limit(
     "ERR this command covers all shards, and a transaction or a script only one: send it by itself",
 );
 

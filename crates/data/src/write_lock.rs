@@ -1,7 +1,6 @@
 //! Takes and releases the [write locks](aryavarth_write_path::Locks) of queues, for threads other than workers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::Data;
@@ -81,8 +80,7 @@ impl Drop for WriteLock<'_> {
             self.data.unlock_written(state);
         }
         if is_awaited {
-            self.data.released_locks.fetch_add(1, Ordering::Release);
-            self.data.host.wake_workers();
+            self.data.announce_lock_change();
             std::thread::sleep(PAUSE);
         }
         queues.for_each(|queue| queue.remove_lock(&self.locked));

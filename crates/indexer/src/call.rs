@@ -118,7 +118,10 @@ impl Running<'_> {
 pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
     match error.into() {
         IndexerError::Store(error) => error.into(),
-        other => CommandError::new(other.to_string()),
+        other => match other.to_string() {
+            text if text == NO_MEMORY_TEXT => CommandError::Limit(text.into()),
+            text => CommandError::new(text),
+        },
     }
 }
 

@@ -83,20 +83,21 @@ impl Indexer {
         self.totals.memory.load(Ordering::Relaxed)
     }
 
-    /// Whether [`slows`](Indexer::slows) may be true for some key.
+    /// Whether an index may [slow](Indexer::slows_until) the writers of some key.
     #[inline]
     pub fn may_slow_writers(&self) -> bool {
         self.totals.may_slow_writers.load(Ordering::Relaxed)
     }
 
-    /// Whether a write of these keys of database 0 should wait, as an index is catching up with earlier ones.
-    pub fn slows(&self, keys: &[&[u8]], now: Duration) -> bool {
+    /// Until when a write of these keys of database 0 should wait, as an index is catching up with earlier ones.
+    pub fn slows_until(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
         let indexes = self.indexes.0.read();
-        let mut behind = indexes.values().filter(|it| it.usage.slows_writers(now)).peekable();
+        let mut behind = indexes.values().filter(|it| now < it.usage.slows_until()).peekable();
         if behind.peek().is_none() {
             self.totals.may_slow_writers.store(false, Ordering::Relaxed);
         }
-        behind.any(|index| keys.iter().any(|key| index.schema.covers(key)))
+        let covering = behind.filter(|index| keys.iter().any(|key| index.schema.covers(key)));
+        covering.map(|index| index.usage.slows_until()).max()
     }
 
     fn all(&self) -> Vec<(u128, Arc<LiveIndex>)> {

@@ -65,8 +65,9 @@ impl Usage {
         }
     }
 
-    pub fn slows_writers(&self, now: Duration) -> bool {
-        now < Duration::from_millis(self.slows_until.load(Relaxed))
+    /// The end of the backpressure, by the monotonic clock.
+    pub fn slows_until(&self) -> Duration {
+        Duration::from_millis(self.slows_until.load(Relaxed))
     }
 }
 

@@ -124,6 +124,9 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
         }
         ffi::lua_settop(state, 0);
         if let Err(why) = outcome {
+            if matches!(why, TOO_LONG | LONG_REPLY) {
+                shared.memory.note_lack();
+            }
             push_message(state, why);
             return true;
         }

@@ -60,6 +60,8 @@ pub enum RunError {
         /// Whether it is the error of a command, which has been counted.
         is_counted: bool,
     },
+    /// The script has reached the limit of its memory, and has ended with this error reply.
+    OutOfMemory(String),
     /// The host has stopped the script.
     Stopped,
 }
@@ -239,9 +241,12 @@ impl Interpreter {
                     Some((source, line)) => format!("{text} script: {name}, on {source}:{line}."),
                     None => text,
                 };
-                RunError::Raised { text, is_counted }
+                match self.shared.memory.has_lacked() {
+                    true => RunError::OutOfMemory(text),
+                    false => RunError::Raised { text, is_counted },
+                }
             }
-            RunError::Stopped => RunError::Stopped,
+            other => other,
         });
         self.clean();
         outcome
@@ -316,7 +321,9 @@ impl Interpreter {
         let registered = self.shared.registered.take();
         shown.map_err(|error| error.to_string())?;
         outcome.map_err(|error| match error {
-            RunError::Raised { text, .. } => format!("Error registering functions: {text}"),
+            RunError::Raised { text, .. } | RunError::OutOfMemory(text) => {
+                format!("Error registering functions: {text}")
+            }
             RunError::Stopped => {
                 "Error registering functions: ERR FUNCTION LOAD timeout".to_owned()
             }

@@ -65,6 +65,8 @@ pub(crate) struct Memory {
     allowed: Cell<usize>,
     /// Whether a block was refused because of that.
     has_refused: Cell<bool>,
+    /// Whether the last script has got an error because of the limit.
+    has_lacked: Cell<bool>,
     /// The thread of Lua that runs; null without a script.
     running: Cell<*mut lua_State>,
     refusable: Cell<Refusable>,
@@ -82,6 +84,7 @@ impl Memory {
             longest: Cell::new(0),
             allowed: Cell::new(usize::MAX),
             has_refused: Cell::new(false),
+            has_lacked: Cell::new(false),
             running: Cell::new(ptr::null_mut()),
             refusable: Cell::new(Refusable::AllButStringTable),
             stack_start: Cell::new(0),
@@ -106,9 +109,22 @@ impl Memory {
         self.used.get()
     }
 
-    /// Whether Lua uses more than the limit.
+    /// Whether Lua uses more than the limit. The caller must raise an error then.
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.used.get() > self.limit
+        let is_exceeded = self.used.get() > self.limit;
+        if is_exceeded {
+            self.note_lack();
+        }
+        is_exceeded
+    }
+
+    /// Called when the script gets an error because of the limit.
+    pub(crate) fn note_lack(&self) {
+        self.has_lacked.set(true);
+    }
+
+    pub(crate) fn has_lacked(&self) -> bool {
+        self.has_lacked.get()
     }
 
     /// Whether garbage may exceed the limit before a collection is due.
@@ -147,6 +163,7 @@ impl Memory {
     /// Begins a script whose blocks have up to `allowed` bytes.
     pub(crate) fn begin(&self, allowed: usize) {
         self.allowed.set(allowed);
+        self.has_lacked.set(false);
         self.collect_above.set(self.limit / 2);
         self.stack_start.set(stack_address());
     }
@@ -288,6 +305,7 @@ unsafe extern "C" fn allocate(
         return ptr::null_mut();
     };
     if !memory.admits(old, new) {
+        memory.note_lack();
         return ptr::null_mut();
     }
     let resized: *mut u8 = match (old, new) {

@@ -206,10 +206,11 @@ impl Shared {
         if self.memory.is_exceeded() {
             return Err(Exceeded("not enough memory"));
         }
-        match length > self.memory.room() {
-            true => Err(Exceeded("the result is longer than script-memory-limit allows")),
-            false => Ok(()),
+        if length > self.memory.room() {
+            self.memory.note_lack();
+            return Err(Exceeded("the result is longer than script-memory-limit allows"));
         }
+        Ok(())
     }
 }
 

@@ -118,7 +118,7 @@ fn run(interpreter: &mut Interpreter, body: &str, protocol: Protocol) -> String 
     match interpreter.eval(&script, words, &mut Echo::new(100), &mut reply) {
         Ok(()) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),
         // Without the name of the script, which is its hash.
-        Err(RunError::Raised { text, .. }) => {
+        Err(RunError::Raised { text, .. } | RunError::OutOfMemory(text)) => {
             text.replace(&format!(" script: {}", script.sha()), "")
         }
         Err(RunError::Stopped) => "stopped".to_owned(),

@@ -42,6 +42,9 @@ mod tests;
 mod tunnel;
 mod waits;
 #[cfg(test)]
+#[cfg(feature = "simulation")]
+mod wake_tests;
+#[cfg(test)]
 mod write_path_tests;
 
 use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
@@ -95,10 +98,8 @@ pub struct Worker {
     inbox: VecDeque<Message>,
     deliveries: Deliveries,
     subscription_check: SubscriptionCheck,
-    /// Connections that wait for a moment, or for the release of a write lock.
+    /// Connections that wait for a moment, or for the end of an obstacle.
     blocked: Vec<usize>,
-    /// The last seen number of [`released_locks`](Server::released_locks).
-    released_locks: u64,
     scratch: Vec<u8>,
     ahead: Ahead,
     cold_reads: ColdReads,
@@ -159,7 +160,6 @@ impl Worker {
             deliveries: Deliveries::default(),
             subscription_check: SubscriptionCheck::default(),
             blocked: Vec::new(),
-            released_locks: 0,
             scratch: vec![0; READ],
             ahead: Ahead::default(),
             cold_reads: ColdReads::default(),
@@ -259,6 +259,8 @@ impl Worker {
             }
         }
         self.connections.ready.queue(Weight::Light).reuse(ready);
+        // Again before the worker sleeps: the obstacles of this round must arrange its wake-up.
+        self.resume_blocked(now);
     }
 
     /// Proposes the writes of this round. Returns who commits them.
@@ -426,7 +428,7 @@ impl Worker {
         }
         match connection.blocked_on {
             _ if connection.is_orphaned() => connection.close_after_replies(),
-            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::WriteLock => {
+            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::Obstacle(_) => {
                 self.blocked.push(token)
             }
             BlockedOn::Keys(Some(moment)) => _ = connections.key_deadlines.insert((moment, token)),
@@ -446,15 +448,15 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let released = self.server.data.released_locks();
-        let has_ended = std::mem::replace(&mut self.released_locks, released) != released;
         let paused = self.server.clients.pause.is_on();
         for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             let over = match connection.blocked_on {
                 BlockedOn::Until(moment) => moment <= now,
                 BlockedOn::Pause(moment) => moment <= now || !paused,
-                BlockedOn::WriteLock => has_ended,
+                BlockedOn::Obstacle(obstacle) => {
+                    obstacle.is_gone(&self.server, &self.connections.handle)
+                }
                 _ => continue,
             };
             if over {

@@ -9,9 +9,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
-use aryavarth_cluster::clock;
 use aryavarth_values::elements::CollectionId;
 
 /// The keys that a lock covers.
@@ -20,8 +18,6 @@ pub enum Locked {
     /// The sorted hashes of some keys, in all databases. A collision only makes a command wait.
     Keys(Vec<u64>),
     All,
-    /// All keys, for a script. Commands are refused if it takes too long.
-    AllForScript,
 }
 
 impl Locked {
@@ -39,7 +35,7 @@ impl Locked {
     fn has(&self, hash: u64) -> bool {
         match self {
             Locked::Keys(hashes) => hashes.binary_search(&hash).is_ok(),
-            Locked::All | Locked::AllForScript => true,
+            Locked::All => true,
         }
     }
 
@@ -47,7 +43,7 @@ impl Locked {
     pub fn overlaps(&self, other: &Locked) -> bool {
         match self {
             Locked::Keys(hashes) => other.is_all() || hashes.iter().any(|hash| other.has(*hash)),
-            Locked::All | Locked::AllForScript => true,
+            Locked::All => true,
         }
     }
 }
@@ -62,8 +58,9 @@ fn hash(key: &[u8]) -> u64 {
 struct Lock {
     /// Also identifies the lock.
     locked: Arc<Locked>,
-    /// Since when it is held, by the monotonic clock.
-    since: Option<Duration>,
+    is_held: bool,
+    /// Whether its holder runs a script that has taken too long.
+    is_busy: bool,
     /// Whether a command waits for it.
     is_awaited: bool,
     /// The large collections that its holder uses. `None` if they are unknown.
@@ -81,7 +78,7 @@ pub struct Locks {
 /// For those that write without a lock.
 impl Locks {
     fn held(&self) -> impl Iterator<Item = &Lock> {
-        self.locks.iter().filter(|lock| lock.since.is_some())
+        self.locks.iter().filter(|lock| lock.is_held)
     }
 
     #[inline]
@@ -103,9 +100,9 @@ impl Locks {
         self.held().any(|lock| lock.collections.as_ref().is_none_or(|ids| ids.contains(&id)))
     }
 
-    /// Since when a script holds its lock, by the monotonic clock.
-    pub fn script_since(&self) -> Option<Duration> {
-        self.held().find(|lock| matches!(*lock.locked, Locked::AllForScript))?.since
+    /// Whether commands are refused instead of delayed, because a script has taken too long.
+    pub fn are_busy(&self) -> bool {
+        self.held().any(|lock| lock.is_busy)
     }
 
     /// Whether a command with these keys has to wait. If so, notes that at the locks.
@@ -115,7 +112,7 @@ impl Locks {
         }
         let hashes: Vec<u64> = keys.into_iter().map(hash).collect();
         let is_in_the_way = |lock: &&mut Lock| {
-            lock.since.is_some()
+            lock.is_held
                 && (lock.locked.is_all() || hashes.iter().any(|hash| lock.locked.has(*hash)))
         };
         let mut count = 0;
@@ -129,7 +126,7 @@ impl Locks {
 
     /// As [`delay`](Locks::delay), for a command that may write any key.
     pub fn delay_for_any_key(&mut self) -> bool {
-        for lock in self.locks.iter_mut().filter(|lock| lock.since.is_some()) {
+        for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);
         }
         self.are_held()
@@ -146,7 +143,13 @@ impl Locks {
     pub fn request(&mut self, locked: &Arc<Locked>) -> Vec<Arc<Locked>> {
         let earlier = self.locks.iter().map(|lock| Arc::clone(&lock.locked)).collect();
         let locked = Arc::clone(locked);
-        self.locks.push(Lock { locked, since: None, is_awaited: false, collections: None });
+        self.locks.push(Lock {
+            locked,
+            is_held: false,
+            is_busy: false,
+            is_awaited: false,
+            collections: None,
+        });
         earlier
     }
 
@@ -159,9 +162,14 @@ impl Locks {
     pub fn try_grant(&mut self, locked: &Arc<Locked>) -> bool {
         let may_grant = !self.are_draining;
         if may_grant && let Some(lock) = self.get_mut(locked) {
-            lock.since = Some(clock::monotonic());
+            lock.is_held = true;
         }
         may_grant
+    }
+
+    /// Makes the locks [busy](Locks::are_busy) until their release. The caller has locked all keys.
+    pub fn declare_busy(&mut self) {
+        self.locks.iter_mut().for_each(|lock| lock.is_busy = lock.is_held);
     }
 
     /// Limits a lock to these large collections. Until then, it covers all.
@@ -180,7 +188,8 @@ impl Locks {
 
     /// Lets commands write the keys again. Later locks still wait. Returns whether commands have waited.
     pub fn release(&mut self, locked: &Arc<Locked>) -> bool {
-        self.get_mut(locked).is_some_and(|lock| lock.since.take().is_some() && lock.is_awaited)
+        self.get_mut(locked)
+            .is_some_and(|lock| std::mem::take(&mut lock.is_held) && lock.is_awaited)
     }
 
     /// Removes a released lock, so that later ones can be granted.
@@ -202,7 +211,7 @@ mod tests {
     fn locks_overlap_if_they_share_a_key() {
         assert!(keys(&["a", "b"]).overlaps(&keys(&["b", "c"])));
         assert!(!keys(&["a", "b"]).overlaps(&keys(&["c"])));
-        assert!(keys(&[]).overlaps(&Locked::All) && Locked::AllForScript.overlaps(&keys(&[])));
+        assert!(keys(&[]).overlaps(&Locked::All) && Locked::All.overlaps(&keys(&[])));
     }
 
     #[test]

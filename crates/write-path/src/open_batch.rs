@@ -23,6 +23,7 @@ pub struct Savepoint {
     /// Number of operations before it.
     pub operations: usize,
     notes: usize,
+    raised_watches: usize,
 }
 
 /// How an effect was added to the open batch.
@@ -184,7 +185,11 @@ impl State {
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
         self.open.fixed = self.open.batch.len();
-        Savepoint { operations: self.open.batch.len(), notes: self.open.notes.len() }
+        Savepoint {
+            operations: self.open.batch.len(),
+            notes: self.open.notes.len(),
+            raised_watches: self.watches.raised(),
+        }
     }
 
     /// Takes back the effects of the current command that follow `savepoint`. The batch must still
@@ -194,6 +199,7 @@ impl State {
         self.open.fixed = self.open.fixed.min(savepoint.operations);
         self.open.notes.truncate(savepoint.notes);
         self.open.overlay.truncate(savepoint.operations);
+        self.watches.roll_back(savepoint.raised_watches);
         self.elements.forget();
     }
 

@@ -138,15 +138,6 @@ impl State {
         proposed
     }
 
-    /// As [`propose`](State::propose), for a batch that the next one needs.
-    ///
-    /// # Errors
-    /// The reason if the log refuses the batch. The next one must not be proposed then.
-    pub fn propose_ahead(&mut self, batch: WriteBatch) -> Result<(), BatchError> {
-        let number = self.propose(batch).number;
-        self.outcomes.failure(number).map_or(Ok(()), Err)
-    }
-
     pub(super) fn propose_open(&mut self) {
         let number = self.open.number;
         let spare = self.spare.pop().unwrap_or_default();
@@ -154,6 +145,7 @@ impl State {
         let mut overlay = std::mem::take(&mut self.open.overlay);
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
+        self.watches.keep_raised();
         (self.open.fixed, self.open.described) = (0, 0);
         if self.chain_state == ChainState::Broken {
             self.take_back(&batch);

@@ -16,7 +16,7 @@ impl WatchFlag {
         self.0.load(Ordering::Acquire)
     }
 
-    pub fn lower(&self) {
+    fn lower(&self) {
         self.0.store(false, Ordering::Release);
     }
 
@@ -47,6 +47,8 @@ type Flags = HashMap<Box<[u8]>, HashSet<WatchFlag>>;
 pub struct Watches {
     /// Has no empty tables.
     by_keyspace: BTreeMap<KeyspaceNumber, Flags>,
+    /// The flags that the open batch has raised, in order.
+    raised: Vec<WatchFlag>,
 }
 
 impl Watches {
@@ -73,17 +75,41 @@ impl Watches {
 
     /// Raises all flags. A raised flag stays raised, so the keys need not be watched any longer.
     pub fn touched_all(&mut self) {
+        self.keep_raised();
         let all = std::mem::take(&mut self.by_keyspace).into_values();
         all.flat_map(HashMap::into_values).flatten().for_each(|flag| flag.raise());
     }
 
     #[inline]
-    pub fn touched(&self, keyspace: KeyspaceNumber, key: &[u8]) {
-        if self.by_keyspace.is_empty() {
-            return;
+    pub fn touched(&mut self, keyspace: KeyspaceNumber, key: &[u8]) {
+        if !self.by_keyspace.is_empty() {
+            self.raise(keyspace, key);
         }
+    }
+
+    fn raise(&mut self, keyspace: KeyspaceNumber, key: &[u8]) {
         let flags = self.by_keyspace.get(&keyspace).and_then(|by_key| by_key.get(key));
-        flags.into_iter().flatten().for_each(WatchFlag::raise);
+        for flag in flags.into_iter().flatten().filter(|flag| !flag.is_raised()) {
+            flag.raise();
+            self.raised.push(flag.clone());
+        }
+    }
+
+    /// Number of flags that the open batch has raised.
+    pub fn raised(&self) -> usize {
+        self.raised.len()
+    }
+
+    /// Lowers the flags after the first `kept`, because the writes that raised them are undone. No
+    /// transaction has seen them: the queue stayed locked, and it has all keys that one watches.
+    pub fn roll_back(&mut self, kept: usize) {
+        self.raised.iter().skip(kept).for_each(WatchFlag::lower);
+        self.raised.truncate(kept);
+    }
+
+    /// Called when the writes so far can no longer be undone.
+    pub fn keep_raised(&mut self) {
+        self.raised.clear();
     }
 
     /// Raises the flags of keys that exist in one of two keyspaces, and exchanges the others.

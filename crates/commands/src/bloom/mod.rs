@@ -10,7 +10,7 @@ use aryavarth_data::error::CommandError;
 use crate::definition::{Command, Handler};
 
 const NOT_FOUND: CommandError = CommandError::text("ERR not found");
-const TOO_LARGE: CommandError = CommandError::text(
+const TOO_LARGE: CommandError = CommandError::limit(
     "ERR could not create filter: it has at most 511 MiB; lower the capacity, or raise the error rate",
 );
 

@@ -74,7 +74,7 @@ fn refusal(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> 
     let is_own_limit = hot.max_value_length() < hot.max_argument_length();
     move |error| match error {
         RangeError::TooLong if is_own_limit => {
-            CommandError::text("ERR string exceeds maximum allowed size (max-value-length)")
+            CommandError::limit("ERR string exceeds maximum allowed size (max-value-length)")
         }
         error => CommandError::because(error),
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use aryavarth_data::error::{CommandError, Needs};
 use aryavarth_data::handles::context::Visibility;
 use aryavarth_data::handles::probe::Probe;
 use aryavarth_values::list::End;
@@ -222,9 +223,10 @@ fn many_random_elements_are_read_on_another_thread() {
         // Up to half of the members are drawn, and more are found by rank.
         for (count, is_long) in [("10000", false), ("10001", true), ("20000", true)] {
             let has_moved = client.during(&["SRANDMEMBER", "set", count], |cx, args| {
-                let reply = try_run(cx, args).unwrap_or_default();
+                let result = try_run(cx, args);
+                let reply = result.clone().unwrap_or_default();
                 assert_eq!(reply.starts_with(&format!("*{count}\r\n")), !is_long);
-                cx.work().needs_other_thread()
+                matches!(result, Err(CommandError::Again(Needs::OtherThread)))
             });
             assert_eq!(has_moved, is_long);
         }

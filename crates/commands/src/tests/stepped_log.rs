@@ -71,7 +71,7 @@ impl SteppedLog {
         let Some(InFlight { number, pending: None }) = in_flight.front() else { return };
         let number = *number;
         in_flight.pop_front();
-        client.access.guard.release();
+        client.access.release_queue();
         client.access.data.write_queues.of(QueueId::FIRST).completed(number);
     }
 

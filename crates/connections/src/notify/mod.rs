@@ -146,8 +146,12 @@ impl Notifier {
     /// Whether workers cannot keep up with the messages. Publishers and writers must wait then.
     #[inline]
     pub fn is_congested(&self) -> bool {
+        self.is_too_much(self.backlog())
+    }
+
+    #[inline]
+    fn is_too_much(&self, backlog: usize) -> bool {
         let limit = || self.memory.budget(self.config.hot().clients_memory()).limit;
-        let backlog = self.backlog();
         backlog > SHORT_BACKLOG && backlog > MAX_BACKLOG.min(limit() / BACKLOG_PART)
     }
 
@@ -167,10 +171,14 @@ impl Notifier {
         }
     }
 
-    /// Called by a worker that has delivered a message.
+    /// Called by a worker that has delivered a message. The end of a congestion wakes all workers.
     pub fn delivered(&self, delivery: &Delivery) {
-        self.backlog.fetch_sub(delivery.size(), Ordering::Relaxed);
-        self.memory.change(delivery.size(), 0);
+        let size = delivery.size();
+        let before = self.backlog.fetch_sub(size, Ordering::Relaxed);
+        self.memory.change(size, 0);
+        if self.is_too_much(before) && !self.is_too_much(before.saturating_sub(size)) {
+            self.workers.wake();
+        }
     }
 
     /// From now on, a session receives nothing without a request.

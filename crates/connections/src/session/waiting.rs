@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_data::handles::tally::Tally;
 use aryavarth_topology::ShardId;
 
 /// Maximum number of fetches for one request. Each attempt finds only the misses that do not depend on
@@ -43,8 +44,8 @@ pub struct Waiting {
     pub watched: usize,
     /// How often records were fetched from the disk for it.
     pub fetches: u8,
-    /// Number of its lookups that earlier attempts have counted as hits or misses.
-    pub counted_lookups: usize,
+    /// What its earlier runs have added to the statistics.
+    pub tally: Tally,
     /// Set if the command was admitted, and then delayed.
     #[cfg(feature = "simulated-cluster")]
     pub delayed: Option<NeededLeadership>,
@@ -58,7 +59,8 @@ impl Waiting {
         self.confirmation = None;
         self.reads_elements = false;
         self.watched = 0;
-        (self.fetches, self.counted_lookups) = (0, 0);
+        self.fetches = 0;
+        self.tally = Tally::default();
     }
 
     /// Makes the next run of the command one that may wait for the disk.

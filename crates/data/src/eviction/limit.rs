@@ -124,13 +124,20 @@ impl DataLimit {
         self.is_exceeded() && !sender.is_trusted()
     }
 
-    fn set_storing(&self, storing: Storing) {
+    /// Wakes the commands that wait, if their wait may be over. The limit must be locked.
+    fn set_storing(&self, data: &Data, storing: Storing) {
+        let before = self.storing();
         self.storing.store(storing as u8, Ordering::Relaxed);
+        if before != Storing::Allowed && before != storing {
+            data.host.wake_workers();
+        }
     }
 
-    /// The next comparison refuses commands that store something, as this search found nothing to evict.
-    pub(crate) fn refuse_after(&self, search: Search) {
+    /// Refuses commands that store something, as this search found nothing to evict.
+    pub(crate) fn refuse_after(&self, data: &Data, search: Search) {
         *self.searched.lock() = Some(search);
+        self.compare(data);
+        data.host.wake_workers();
     }
 
     /// Ends the refusal, as keys were evicted.
@@ -187,20 +194,31 @@ impl DataLimit {
         if excess == 0 {
             self.forget_search();
         }
-        self.set_storing(if excess > 0 && (!evicts || self.last_search().is_some()) {
-            Storing::Refused
-        } else if excess > limit.bytes / MARGIN || is_in_doubt() {
-            Storing::Waiting
-        } else {
-            Storing::Allowed
-        });
+        self.set_storing(
+            data,
+            if excess > 0 && (!evicts || self.last_search().is_some()) {
+                Storing::Refused
+            } else if excess > limit.bytes / MARGIN || is_in_doubt() {
+                Storing::Waiting
+            } else {
+                Storing::Allowed
+            },
+        );
         // The sizes of large collections are too low while the store counts.
         (if evicts && !is_counting { excess } else { 0 }, limit.policy)
     }
 
+    /// What happens to a command that stores something, and arrived at this moment of the monotonic clock.
+    pub fn verdict(&self, data: &Data, arrived: Duration) -> Storing {
+        match self.storing() {
+            Storing::Refused if !self.refuses(data, arrived) => Storing::Waiting,
+            storing => storing,
+        }
+    }
+
     /// Whether a command that arrived at this moment of the monotonic clock is refused because nothing can
     /// be evicted. If keys have changed since the last search, the command waits for another one.
-    pub fn refuses(&self, data: &Data, arrived: Duration) -> bool {
+    fn refuses(&self, data: &Data, arrived: Duration) -> bool {
         if data.config.current().maxmemory_policy == EvictionPolicy::NoEviction {
             return true;
         }

@@ -290,8 +290,7 @@ impl Evictor {
                 if !met.own || self.barren_rounds >= BARREN_ROUNDS {
                     self.barren_rounds = 0;
                     if !met.foreign || self.has_waited_in_vain(data) {
-                        data.limit.refuse_after(round);
-                        data.limit.compare(data);
+                        data.limit.refuse_after(data, round);
                     }
                     return false;
                 }

@@ -4,12 +4,13 @@ use crate::Data;
 use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{QueueGuard, QueueId, State};
+use aryavarth_write_path::{QueueGuard, QueueId, State, WriteQueue};
 
 use super::attempt::Attempt;
 use super::changes::OpenChange;
 use super::context::Mode;
 use super::known_ranks::{KnownRank, KnownRanks};
+use super::tally::Tally;
 use super::work::ElementReads;
 use crate::Lookups;
 use crate::Sender;
@@ -47,12 +48,12 @@ pub struct DataAccess<'s> {
     pub database: Database,
     /// The keyspace of that database, from which `reader` reads.
     pub keyspace: &'s Keyspace,
-    pub guard: QueueGuard<'s>,
+    /// Private, because a thread must interrupt `reader` while it waits for a queue.
+    guard: QueueGuard<'s>,
     pub lookups: &'s Lookups,
     /// Whether a command has found a large collection, so that the next ones may, too.
     pub has_found_collection: bool,
-    /// Whether the current command has failed on a follower, and must run again with the records locked.
-    pub needs_records_lock: bool,
+    pub tally: Tally,
     /// The replica that the current request reads.
     pub source: Source,
     /// Held while a request reads several records of a follower.
@@ -106,7 +107,7 @@ impl<'s> DataAccess<'s> {
             attempt: Attempt::NONE,
             lookups,
             has_found_collection: false,
-            needs_records_lock: false,
+            tally: Tally::default(),
             snapshot: None,
             database: Database::FIRST,
             keyspace: &data.store,
@@ -164,5 +165,60 @@ impl<'s> DataAccess<'s> {
     #[inline]
     pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
         self.guard.lock_as_reader(queue_id, &mut self.reader)
+    }
+
+    /// As [`queue`](DataAccess::queue), for a caller that needs the reader, too.
+    #[inline]
+    pub(super) fn queue_and_reader(&mut self, queue_id: QueueId) -> (&mut State, &Reader<'s>) {
+        (self.guard.lock_as_reader(queue_id, &mut self.reader), &self.reader)
+    }
+
+    /// Locks a queue for `work`, which may propose a batch. On a full disk that frees space first, which
+    /// waits for all readers.
+    pub fn proposing<R>(&mut self, queue_id: QueueId, work: impl FnOnce(&mut State) -> R) -> R {
+        let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
+        self.reader.interrupted(|| work(state))
+    }
+
+    /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it only
+    /// between requests.
+    #[inline]
+    pub fn propose_if_large(&mut self) -> bool {
+        let Some(state) = self.guard.locked().filter(|state| state.has_much_gathered()) else {
+            return false;
+        };
+        self.reader.interrupted(|| state.propose_gathered());
+        true
+    }
+
+    #[inline]
+    pub fn locked_queue(&mut self) -> Option<&mut State> {
+        self.guard.locked()
+    }
+
+    pub fn release_queue(&mut self) {
+        self.guard.release();
+    }
+
+    /// Uses `private` in place of the queue with the same id, so that no other client sees the writes.
+    pub fn use_private_queue(&mut self, private: &'s WriteQueue) {
+        self.guard = QueueGuard::holding(&self.data.write_queues, private);
+    }
+
+    /// Called before anything is added to the open batch of a queue.
+    #[inline]
+    pub(super) fn note_write(&mut self, queue_id: QueueId) {
+        if self.attempt.is_running() {
+            self.attempt.note_write(self.guard.lock_as_reader(queue_id, &mut self.reader));
+        }
+    }
+
+    /// Ends the [`Attempt`]. Takes its writes back if it has missed a record.
+    pub fn end_attempt(&mut self) {
+        if let Some((batch, savepoint)) = self.attempt.end() {
+            let state = self.queue(batch.queue_id);
+            assert_eq!(state.open_batch(), batch, "all effects of a request are in one batch");
+            state.roll_back(savepoint);
+        }
     }
 }

@@ -1,6 +1,5 @@
 //! Checks that writes fit into a batch, before a command writes anything.
 
-use crate::handles::access::DataAccess;
 use aryavarth::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE, MIN_KEY_LENGTH};
 use aryavarth_acl::Opening;
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
@@ -158,11 +157,8 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Proposes the open batch. The command must not have written anything that is visible.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
-        let DataAccess { reader, guard, attempt, .. } = &mut *self.cx.access;
-        attempt.note_proposed();
-        let state = guard.lock_as_reader(self.cx.call.queue_id, reader);
-        // On a full disk this frees space first, which waits for readers.
-        reader.interrupted(|| state.make_room())
+        self.cx.access.attempt.note_proposed();
+        self.cx.access.proposing(self.cx.call.queue_id, |state| state.make_room())
     }
 
     /// Whether records of `total` bytes, the last one of `last` bytes, fit into the open batch,
@@ -184,7 +180,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 }
 
-pub const TOO_MUCH: CommandError = CommandError::text(
+pub const TOO_MUCH: CommandError = CommandError::limit(
     "ERR too much is written at once: a command or a transaction that writes several values \
      writes 127 MiB at most, in a cluster 64 MiB",
 );
@@ -202,7 +198,7 @@ fn refused_length(
     value: usize,
     longest_value: usize,
 ) -> CommandError {
-    CommandError::new(if key < MIN_KEY_LENGTH {
+    let text = if key < MIN_KEY_LENGTH {
         "ERR the key is empty: a key has at least 1 byte".to_owned()
     } else if key > longest_key {
         format!("ERR the key has {key} bytes: at most {longest_key} are allowed (max-key-length)")
@@ -211,5 +207,6 @@ fn refused_length(
             "ERR the value has {value} bytes: at most {longest_value} are allowed \
              (max-value-length)"
         )
-    })
+    };
+    CommandError::Limit(text.into())
 }

@@ -42,7 +42,7 @@ use super::stream::StreamAt;
 use super::string::StringAt;
 use super::work::Work;
 use crate::Caller;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, Needs};
 use crate::eviction::Kept;
 use crate::handles::access::{Source, is_hidden};
 use crate::scope::{NEEDS_ALL_SHARDS, Scope};
@@ -390,7 +390,7 @@ impl<'c, 's> Context<'c, 's> {
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up(key, take)?;
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
-        if is_counted && self.work().is_new_lookup() {
+        if is_counted && self.access.tally.is_new() {
             self.access.lookups.count(&answer);
             if answer.is_none() && self.access.data.events().wants(KeyEvents::MISS) {
                 self.access.data.publish_miss(self.access.database, key);
@@ -441,9 +441,8 @@ impl<'c, 's> Context<'c, 's> {
             Some(take(entry))
         };
         if self.sees_uncommitted() {
-            let DataAccess { reader, guard, keyspace, .. } = &mut *self.access;
-            let keyspace = keyspace.number();
-            let state = guard.lock_as_reader(self.call.queue_id, reader);
+            let keyspace = self.access.keyspace.number();
+            let (state, reader) = self.access.queue_and_reader(self.call.queue_id);
             if let Some(uncommitted) = state.find(keyspace, key) {
                 let batch = uncommitted.batch;
                 let answer = match uncommitted.effect {
@@ -530,8 +529,7 @@ impl<'c, 's> Context<'c, 's> {
             return Ok(FoundRoot::Current);
         }
         if self.access.source == Source::Follower {
-            self.access.needs_records_lock = true;
-            return Err(CHANGING);
+            return Err(Needs::RecordsLock.into());
         }
         let is_current = self.sees_uncommitted() || self.was_locked_and_unchanged(key);
         let root = if is_current { FoundRoot::Current } else { FoundRoot::Outdated };
@@ -548,7 +546,7 @@ impl<'c, 's> Context<'c, 's> {
     /// effect on `key`. Then the committed value cannot change before the queue is released.
     fn was_locked_and_unchanged(&mut self, key: &[u8]) -> bool {
         let (queue_id, keyspace) = (self.call.queue_id, self.access.keyspace.number());
-        let locked = self.access.guard.locked().filter(|state| state.queue_id() == queue_id);
+        let locked = self.access.locked_queue().filter(|state| state.queue_id() == queue_id);
         locked.is_some_and(|state| state.find(keyspace, key).is_none())
     }
 
@@ -584,14 +582,11 @@ impl<'c, 's> Context<'c, 's> {
     pub fn propose_gathered(&mut self) -> Vec<BatchId> {
         debug_assert_eq!(self.mode, Mode::Single);
         let queue_ids = self.queue_ids();
-        let propose = |queue_id| {
-            let DataAccess { reader, guard, .. } = &mut *self.access;
-            let state = guard.lock_as_reader(queue_id, reader);
-            // On a full disk this frees space first, which waits for readers.
-            reader.interrupted(|| state.flush());
+        let flush = |state: &mut State| {
+            state.flush();
             state.newest_uncommitted()
         };
-        queue_ids.filter_map(propose).collect()
+        queue_ids.filter_map(|queue_id| self.access.proposing(queue_id, flush)).collect()
     }
 
     // --- long work ---
@@ -623,7 +618,3 @@ impl<'c, 's> Context<'c, 's> {
         self.offload(reply, |_, reply| job(reply))
     }
 }
-
-/// The error of a read that runs again. It is never sent to a client.
-const CHANGING: CommandError =
-    CommandError::text("TRYAGAIN The follower applies writes to this collection");

@@ -23,6 +23,7 @@
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
 //! | `attempt` | runs a request without waiting for the disk, and takes it back after a miss |
+//! | `tally` | counts a request once, however often it runs |
 //! | `copies` | counts what a command copies as memory of clients |
 //! | `distinct_keys` | the keys of a request without repetitions |
 //! | `waiting`, `awaited_keys` | what a command waits for |
@@ -69,6 +70,7 @@ pub mod sorted_set;
 pub mod stored_size;
 pub mod stream;
 pub mod string;
+pub mod tally;
 pub mod uncommitted;
 pub mod value;
 pub mod waiting;

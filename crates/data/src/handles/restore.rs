@@ -79,6 +79,9 @@ fn decode(
             (most, needed) = ((cx.data().memory.for_input() as usize).max(most + 1), 0);
             continue;
         }
+        if decoded == Err(DumpError::Memory) {
+            return Err(CommandError::Limit(format!("ERR {}", DumpError::Memory).into()));
+        }
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.data().store.clock());
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);

@@ -36,13 +36,13 @@ const ACCESSES_ON_WORKER: u32 = 100_000;
 /// and so the number of accesses.
 const MAX_ACCESSES: u32 = 100_000_000;
 
-const TOO_MANY_ACCESSES: CommandError = CommandError::text(
+const TOO_MANY_ACCESSES: CommandError = CommandError::limit(
     "ERR the command reads too many places of the value: send fewer arguments at once",
 );
 const BAD_LENGTH: CommandError =
-    CommandError::text("ERR a value of this type can neither shrink nor exceed 511 MiB");
+    CommandError::limit("ERR a value of this type can neither shrink nor exceed 511 MiB");
 const ABOVE_MAXMEMORY: CommandError =
-    CommandError::text("OOM command not allowed when the value alone would exceed 'maxmemory'.");
+    CommandError::limit("OOM command not allowed when the value alone would exceed 'maxmemory'.");
 
 /// A key that has a value of the type `T`, or none.
 pub struct ValueAt<'h, 'c, 's, T> {

@@ -7,8 +7,8 @@ use aryavarth_resp::Args;
 use super::context::{LARGE, Mode};
 use super::copies::LONG_WRITE;
 use crate::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::handles::access::{DataAccess, Source};
+use crate::error::{CommandResult, Needs};
+use crate::handles::access::Source;
 
 /// Maximum number of elements that a command reads on its worker.
 const MAX_ON_WORKER: usize = 10_000;
@@ -17,35 +17,19 @@ pub const MAX_ARGUMENTS_ON_WORKER: usize = 5000;
 /// Number of elements after which the reader pauses, so that the store can free memory.
 const REPIN_INTERVAL: usize = 1024;
 
-/// Ends a command on its worker, before it starts again on another thread. Clients never get it.
-const NEEDS_OTHER_THREAD: CommandError =
-    CommandError::text("TRYAGAIN The command runs on another thread");
-
 /// The elements of large collections that a command reads.
 #[derive(Clone, Copy, Debug)]
 pub struct ElementReads {
     count: usize,
     /// Number of elements that the command may read on this thread.
     most: usize,
-    /// Whether the command needs more than `most`.
-    is_exceeded: bool,
     /// Whether it reads keys that its specification does not declare.
     pub has_other_keys: bool,
-    /// Number of keys that the command has looked up.
-    pub lookups: usize,
-    /// Number of lookups that an earlier run has counted as hits or misses.
-    pub counted_lookups: usize,
 }
 
 impl ElementReads {
-    pub const UNLIMITED: ElementReads = ElementReads {
-        count: 0,
-        most: usize::MAX,
-        is_exceeded: false,
-        has_other_keys: false,
-        lookups: 0,
-        counted_lookups: 0,
-    };
+    pub const UNLIMITED: ElementReads =
+        ElementReads { count: 0, most: usize::MAX, has_other_keys: false };
     pub(super) const ON_WORKER: ElementReads =
         ElementReads { most: MAX_ON_WORKER, ..ElementReads::UNLIMITED };
 
@@ -86,8 +70,7 @@ impl Work<'_, '_, '_> {
         if !self.is_movable() {
             return Ok(());
         }
-        self.cx.access.element_reads.is_exceeded = true;
-        Err(NEEDS_OTHER_THREAD)
+        Err(Needs::OtherThread.into())
     }
 
     /// Called before the command copies so many bytes, and before it writes.
@@ -153,15 +136,6 @@ impl Work<'_, '_, '_> {
         Ok(())
     }
 
-    /// Called for each key that a command looks up. Returns whether to count a hit or a miss:
-    /// `false` if an earlier run of the command has counted it.
-    #[inline]
-    pub(crate) fn is_new_lookup(&mut self) -> bool {
-        let reads = &mut self.cx.access.element_reads;
-        reads.lookups += 1;
-        reads.lookups > reads.counted_lookups
-    }
-
     /// Called before a command writes ahead. A new start on another thread would write all again.
     pub(crate) fn finish_on_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
@@ -178,20 +152,12 @@ impl Work<'_, '_, '_> {
     /// Called before a command adds anything to the open batch, also elements that no key has yet.
     #[inline]
     pub(crate) fn note_write(&mut self) {
-        let DataAccess { attempt, guard, reader, .. } = &mut *self.cx.access;
-        attempt.note_write(guard, reader, self.cx.call.queue_id);
+        self.cx.access.note_write(self.cx.call.queue_id);
     }
 
     /// Called by a command that reads keys besides those of its specification. If it writes on
     /// another thread, it locks all keys.
     pub fn read_other_keys(&mut self) {
         self.cx.access.element_reads.has_other_keys = true;
-    }
-
-    /// Whether the command has failed because it reads too many elements for its worker.
-    #[inline]
-    pub fn needs_other_thread(&self) -> bool {
-        let reads = &self.cx.access.element_reads;
-        reads.is_exceeded && reads.most == MAX_ON_WORKER
     }
 }

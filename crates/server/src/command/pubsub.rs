@@ -24,6 +24,7 @@ use aryavarth_values::glob::Pattern;
 use crate::command::{Command, Registered};
 use crate::psync::replica::sentinels;
 use crate::run::ServerContext;
+use crate::run::unit::Effect;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe)
@@ -238,7 +239,11 @@ fn begin(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     // The connection counts new subscriptions only after its turn.
-    if !cx.turn.held_back.take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
+    if !cx
+        .turn
+        .unit
+        .memory()
+        .take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
     {
         return Err(NO_MEMORY);
     }
@@ -318,10 +323,10 @@ fn send(
     let receivers = message.receivers;
     if receivers > 0 || message.relayed.is_some() {
         let bytes = size_of::<Publication>() + message.size();
-        if cx.mode == Mode::Transaction && !cx.turn.held_back.take(bytes) {
+        if cx.mode == Mode::Transaction && !cx.turn.unit.memory().take(bytes) {
             return Err(NO_MEMORY);
         }
-        cx.turn.published.push(message);
+        cx.turn.unit.defer(Effect::Message(message));
     }
     reply.count(receivers);
     Ok(())

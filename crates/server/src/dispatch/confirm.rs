@@ -9,11 +9,13 @@ use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_data::Data;
 use aryavarth_data::error::LOST;
 use aryavarth_settings::Reads;
-use aryavarth_write_path::QueueId;
+use aryavarth_write_path::{BatchId, QueueId};
 
 use super::evaluate::Wait;
+use super::lock::Place;
 use super::route::{Route, RoutedRequest, wait};
 use crate::jobs::Job;
+use crate::run::After;
 
 /// Whether the reply of a command may be sent.
 pub(crate) enum Confirmed {
@@ -24,8 +26,28 @@ pub(crate) enum Confirmed {
 }
 
 impl RoutedRequest<'_, '_> {
+    /// Whether the reply of a command that has run may be sent, once the batch `depends` is committed.
+    #[inline]
+    pub(super) fn confirm_run(
+        &mut self,
+        place: Place,
+        depends: Option<BatchId>,
+        after: &After,
+    ) -> Confirmed {
+        match depends {
+            // It cannot be undone. The subscription ends if another node leads now.
+            None if self.spec.subscribes => Confirmed::Yes,
+            // The job has the transaction, and confirms the leadership itself.
+            _ if self.spec.special == Special::Exec && matches!(after, After::Job(_)) => {
+                Confirmed::Yes
+            }
+            None => self.confirm(place.needed),
+            Some(_) => self.confirm_uncommitted(place.needed, place.queue_id),
+        }
+    }
+
     /// Whether the reply of a command that has written nothing may be sent.
-    pub(crate) fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
+    fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
         let NeededLeadership::Of(leading @ Leading { shard, .. }) = needed else {
             return Confirmed::Yes;
         };
@@ -49,18 +71,14 @@ impl RoutedRequest<'_, '_> {
 
     /// Whether the reply may contain the uncommitted effects that the command saw. Those of an
     /// earlier term may be outdated: another leader may have written since.
-    pub(crate) fn confirm_uncommitted(
-        &mut self,
-        needed: NeededLeadership,
-        queue_id: QueueId,
-    ) -> Confirmed {
+    fn confirm_uncommitted(&mut self, needed: NeededLeadership, queue_id: QueueId) -> Confirmed {
         match needed {
             NeededLeadership::Of(leading)
                 if !self.spec.needs_lock()
                     && (self.turn.access.queue(queue_id).term() != leading.term
                         || !leads(self.server.cluster.as_deref(), leading)) =>
             {
-                self.turn.access.guard.release();
+                self.turn.access.release_queue();
                 again(&self.server.data, self.session)
             }
             _ => Confirmed::Yes,

@@ -101,9 +101,7 @@ impl RoutedRequest<'_, '_> {
             }
             Special::Exec if !self.session.watched.is_empty() => {
                 let ticket = self.session.watched.take_ticket();
-                let watched = self.session.take_watched();
-                let access = &mut self.turn.access;
-                access.reader.interrupted(|| server.unwatch(&mut access.guard, watched));
+                self.turn.unwatch(self.session);
                 self.reply_later(forward_watched(server, shard, forwarded, ticket))
             }
             _ => self.reply_later(forward(server, shard, forwarded)),

@@ -1,5 +1,4 @@
-//! Checks whether a request may run: pause, login, permissions, `maxmemory`. Answers refused
-//! requests.
+//! Checks whether a request may run: pause, login, permissions. Answers refused requests.
 
 use std::time::Duration;
 
@@ -154,7 +153,7 @@ impl Turn<'_> {
         if spec.special != Special::Exec {
             return self.reject(session, output, Some(spec), error);
         }
-        self.access.guard.release();
+        self.access.release_queue();
         self.access.reader.interrupted(|| transaction::abort(session, self.server));
         self.stats.command(spec.id).reject();
         self.reject(session, output, None, error);
@@ -172,7 +171,7 @@ impl Turn<'_> {
         let aborted = match spec {
             Some(spec) if spec.special == Special::Exec => {
                 // `abort` locks the queue to unwatch the keys.
-                self.access.guard.release();
+                self.access.release_queue();
                 self.access.reader.interrupted(|| transaction::abort(session, self.server));
                 Some(transaction::aborted(&error.to_string()))
             }
@@ -199,18 +198,6 @@ impl Turn<'_> {
             Reply::new(output.buffer(), session.protocol).error(&error.to_string());
             output.replied(start, None);
         }
-    }
-}
-
-/// Whether a command waits or is refused while the data exceeds `maxmemory`. As in Redis, `MULTI` queues
-/// nothing then. Scripts only wait: their commands are checked one by one.
-#[cold]
-pub(super) fn takes_memory(session: &Session, spec: &Registered) -> bool {
-    match &session.transaction {
-        _ if session.sender.is_trusted() => false,
-        Some(queued) if spec.special == Special::Exec => queued.has(Flags::DENYOOM),
-        Some(_) if !spec.runs_in_multi => true,
-        _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
     }
 }
 

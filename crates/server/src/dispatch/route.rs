@@ -1,4 +1,4 @@
-//! Decides where a command runs: on this node, on another one, or on none for now.
+//! The second stage: where a command runs. On this node, on another one, or on none for now.
 //!
 //! ```text
 //!  keys ─▶ one slot? ─▶ its shard ─▶ led here? ── yes ──▶ evaluated; then: still led here?
@@ -15,6 +15,7 @@ use std::time::Duration;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_cluster::{Authority, clock, reserved};
+use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
@@ -27,7 +28,7 @@ use aryavarth_settings::{Reads, Routing};
 use aryavarth_topology::{NodeId, ShardId, Slot};
 use aryavarth_write_path::{QueueId, Readiness};
 
-use super::evaluate::Wait;
+use super::evaluate::{Flow, Halt, Wait};
 use super::forward::{Fanout, parts};
 use super::replicated::{self, Router};
 use crate::command::Registered;
@@ -62,6 +63,33 @@ pub(super) enum KeyLocation {
     Shards(Vec<Part>),
     /// The route does not depend on the keys.
     Decided(Route),
+}
+
+impl Turn<'_> {
+    /// Returns the leadership that a request relies on, if it runs on this node.
+    #[inline(always)]
+    pub(super) fn route(
+        &mut self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<NeededLeadership, Halt> {
+        let flow = match RoutedRequest::new(self, session, spec, args).route() {
+            Route::Here(needed) => return Ok(needed),
+            Route::Later(wait) => Flow::Retry(wait),
+            Route::Forward(shard) => {
+                self.permit_queued(session)?;
+                RoutedRequest::new(self, session, spec, args).forward(shard)
+            }
+            Route::Scatter(parts) => RoutedRequest::new(self, session, spec, args).scatter(parts),
+            Route::Refused(error) => {
+                self.reject_misplaced(session, output, spec, &error);
+                Flow::Next
+            }
+        };
+        Err(Halt::Flow(flow))
+    }
 }
 
 /// A request for a known command. Its methods decide which node answers it, forward it, and confirm the
@@ -281,7 +309,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     // Locked first, so that a transfer cannot find the queue quiet before this write.
                     let state = self.turn.access.queue(queue_id);
                     if local.is_closed() || state.lead(lease.term) == Readiness::Pending {
-                        self.turn.access.guard.release();
+                        self.turn.access.release_queue();
                         return wait(&self.server.data, self.session);
                     }
                 }

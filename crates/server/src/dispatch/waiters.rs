@@ -85,7 +85,7 @@ impl Turn<'_> {
     /// after each command; and before each one, as other threads may have written.
     #[inline]
     pub(crate) fn serve_waiters(&mut self) {
-        if let Some(state) = self.access.guard.locked()
+        if let Some(state) = self.access.locked_queue()
             && state.waiters().has_written()
         {
             let queue_id = state.queue_id();
@@ -102,7 +102,7 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> bool {
         let keyspace = self.server.data.databases.keyspace(session.database).number();
-        let Some(state) = self.access.guard.locked() else { return false };
+        let Some(state) = self.access.locked_queue() else { return false };
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
             // Such as `EXEC`.
@@ -225,9 +225,7 @@ impl Turn<'_> {
 
     /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.
     fn serve(&mut self, queue_id: QueueId, waiter: &Waiter) -> Served {
-        if let Some(state) = self.access.guard.locked().filter(|state| state.has_much_gathered()) {
-            self.access.reader.interrupted(|| state.propose_gathered());
-        }
+        self.access.propose_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
         let savepoint = self.access.queue(queue_id).savepoint();

@@ -4,7 +4,7 @@
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_connections::session::ReplyMode;
-use aryavarth_data::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, Needs, WRONG_LENGTH};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::copies::{OVERHEAD, own_copies};
 use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
@@ -26,19 +26,24 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         let began = self.turn.begin_part();
         let result = work(self);
-        if !self.turn.access.attempt.has_missed() {
+        if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.tally.is_new() {
             self.turn.note(self.session, spec, args, (&result).into());
         }
         self.turn.began = began;
         result
     }
 
-    /// Runs a command as a part of this one, which is `EXEC` or a script. `first_own` is the number of
-    /// operations in the open batch before those of the whole.
+    /// Counts the error of a command within this one.
+    pub(super) fn count_error(&mut self, text: &str) {
+        if self.turn.access.tally.is_new() {
+            self.turn.stats.error(text);
+        }
+    }
+
+    /// Runs a command as a part of this one, which is `EXEC` or a script.
     pub(super) fn run_part(
         &mut self,
         entry: Entry,
-        first_own: usize,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
@@ -47,7 +52,7 @@ impl ServerContext<'_, '_> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut part =
             ServerContext::new(&mut *self.turn, &mut *self.session, entry, self.call.queue_id, how);
-        part.call.first_own = first_own;
+        part.call.first_own = self.call.first_own;
         let result = match entry.0.flags.contains(Flags::WRITE) {
             true => part.run_writing_part(args, reply),
             false => part.run(args, reply),
@@ -78,9 +83,13 @@ impl ServerContext<'_, '_> {
         let mut result =
             if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
         if self.turn.access.attempt.has_missed() {
-            return result;
+            return Err(Needs::Records.into());
         }
-        if result.is_err() && self.data().work().needs_other_thread() {
+        if let Err(CommandError::Again(needs)) = result {
+            // A script or a transaction moves only as a whole.
+            if needs != Needs::OtherThread || self.mode == Mode::Transaction {
+                return result;
+            }
             reply.buffer().truncate(start);
             self.turn.access.copies.end();
             result = long_commands::start(self, args, reply);
@@ -139,9 +148,6 @@ impl ServerContext<'_, '_> {
             && !self.spec.changes_session()
             && !self.spec.is_about_all_keys;
         let keeps_missing = waiting.has_fetched_enough() && needs_no_session;
-        if self.mode == Mode::Single {
-            self.turn.access.element_reads.counted_lookups = waiting.counted_lookups;
-        }
         let mut data = self.data();
         if data.work().has_many_arguments(args) || keeps_missing && data.work().is_movable() {
             long_commands::start(self, args, reply)
@@ -171,7 +177,7 @@ impl ServerContext<'_, '_> {
         let added = self.queue().open_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > own_copies(args)) {
             self.turn.access.copies.end();
-            self.turn.held_back.force(added);
+            self.turn.unit.memory().force(added);
         }
         result
     }

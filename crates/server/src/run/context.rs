@@ -43,8 +43,6 @@ pub enum After {
     Until(Duration),
     /// A write to one of its keys. Then the command runs again.
     Keys(Box<AwaitedKeys>),
-    /// Its next turn, after other connections. Then the command runs again, and has no reply yet.
-    Turn,
 }
 
 impl From<Deferred> for After {

@@ -1,32 +1,37 @@
-//! Runs commands on a thread other than the worker of their connection. Their effects stay in a
-//! private queue until they are proposed.
+//! Runs a [unit](super::unit) on a thread other than the worker of its connection. Its writes stay in a
+//! private queue until the commit.
 //!
 //! ```text
 //!  committed data ─▶ commands ─▶ effects in a private queue ─▶ one batch for the shard's queue
 //!                                elements of a new collection ─▶ batches before it
 //! ```
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
 use aryavarth_acl::Login;
 use aryavarth_acl::spec::Spec;
 use aryavarth_cluster::Clustered;
-use aryavarth_connections::clients::{Client, Publication, Receiver, TrackingMode};
+use aryavarth_connections::clients::{Client, Receiver, TrackingMode};
 use aryavarth_connections::net::ColdReads;
 use aryavarth_connections::session::Session;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
+use aryavarth_data::handles::tally::Tally;
 use aryavarth_data::memory::Held;
+use aryavarth_data::write_lock::WriteLock;
 use aryavarth_data::{Data, ReadFrom, Sender};
 use aryavarth_topology::Database;
+use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
-    Readiness, TouchedQueues, WriteQueue,
+    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueId, Readiness,
+    TouchedQueues, WriteQueue,
 };
 use parking_lot::Mutex;
 
+use super::unit::{Effect, Unit};
 use crate::run::{Handler, ServerContext, Turn};
 use crate::server::Server;
 
@@ -36,7 +41,7 @@ pub(crate) struct Detached {
     handler: Handler,
     pub queue_id: QueueId,
     /// The term in which this node leads the shard.
-    pub term: Term,
+    term: Term,
     source: Source,
     /// The number of splits of shards when the commands began.
     splits: u32,
@@ -50,19 +55,31 @@ pub(crate) struct Detached {
     pub snapshot: Option<Snapshot>,
     /// How the client tracks the keys that it reads.
     tracking: Option<TrackingMode>,
+    tally: Cell<Tally>,
 }
 
-/// The effects of commands.
-pub(crate) struct Effects {
+/// A unit that has run. Dropping it undoes it.
+pub(crate) struct Finished {
     /// Elements of collections whose roots are in `batch`.
-    pub ahead: Vec<WriteBatch>,
-    pub batch: WriteBatch,
+    ahead: Vec<WriteBatch>,
+    batch: WriteBatch,
     /// The notifications to send once the batch is committed.
-    pub notes: Vec<Note>,
-    /// The messages that the commands have published.
-    pub messages: Vec<Publication>,
-    /// What the commands were charged. It counts until the effects are proposed.
-    _memory: Held,
+    notes: Vec<Note>,
+    effects: Vec<Effect>,
+    /// What the commands were charged. It counts until the batch is proposed.
+    memory: Held,
+}
+
+impl Finished {
+    pub fn has_writes(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// Commits a unit that has used no keys, and so needs neither a lock nor a leader.
+    pub fn commit_without_keys(self, server: &Arc<Server>) {
+        debug_assert!(!self.has_writes());
+        self.effects.into_iter().for_each(|effect| effect.release(server));
+    }
 }
 
 impl Detached {
@@ -80,17 +97,18 @@ impl Detached {
             database: cx.session.database,
             reads: cx.session.reads,
             snapshot: None,
+            tally: Cell::new(cx.turn.access.tally),
             tracking: cx.session.receiver.as_ref().and_then(|receiver| receiver.tracking),
         }
     }
 
-    /// Runs `work`, which sees committed data and its own effects. Returns the effects.
+    /// Runs `work`, which sees committed data and its own writes.
     pub fn run<R>(
         &self,
         server: &Arc<Server>,
         mode: Mode,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
-    ) -> (R, Effects) {
+    ) -> (R, Finished) {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         (session.sender, session.reads) = (self.sender, self.reads);
         session.select(self.database);
@@ -110,7 +128,7 @@ impl Detached {
         session: &mut Session,
         mode: Mode,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
-    ) -> (R, Effects) {
+    ) -> (R, Finished) {
         // The observer of the shard gets the notes with the batch. It may need all changed keys.
         let observed = Arc::new(Observed::default());
         observed.want_all(true);
@@ -122,7 +140,9 @@ impl Detached {
         let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
         let mut turn =
             Turn::new(server, server.stats.of_scripts(), self.sender, &cold_reads, &touched);
-        turn.access.guard = QueueGuard::holding(&server.data.write_queues, &private);
+        turn.unit = Unit::on_own_thread(server.data.charge(self.sender));
+        turn.access.use_private_queue(&private);
+        turn.access.tally = self.tally.get().for_next_run();
         turn.access.source = self.source;
         turn.access.snapshot = self.snapshot.clone();
         turn.access.select(self.database);
@@ -134,12 +154,13 @@ impl Detached {
         cx.call.first_own = 0;
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
-        let messages = std::mem::take(&mut cx.turn.published);
-        let charged = cx.turn.access.copies.taken() + cx.turn.held_back.taken();
+        let effects = cx.turn.unit.take_effects();
+        self.tally.set(cx.turn.access.tally);
+        let charged = cx.turn.access.copies.taken() + cx.turn.unit.memory().taken();
         drop(turn);
         drop(private);
-        let _memory = server.data.memory.hold(if batch.is_empty() { 0 } else { charged });
-        (outcome, Effects { ahead: log.take(), batch, notes, messages, _memory })
+        let memory = server.data.memory.hold(if batch.is_empty() { 0 } else { charged });
+        (outcome, Finished { ahead: log.take(), batch, notes, effects, memory })
     }
 
     /// Fails if the commands began on the leader, and another leader may have written their keys.
@@ -152,16 +173,70 @@ impl Detached {
         if leads && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
     }
 
-    /// Proposes effects, if there are any. `keys` are those that the caller has locked.
+    /// Proposes the writes of a unit, releases the lock of its `keys`, and waits for the log. Then releases
+    /// its other effects.
+    ///
+    /// # Errors
+    /// If the writes are refused, or their outcome is unknown. The other effects are dropped then.
+    pub fn commit(
+        &self,
+        server: &Arc<Server>,
+        lock: WriteLock<'_>,
+        keys: &[&[u8]],
+        Finished { ahead, batch, notes, effects, memory }: Finished,
+    ) -> CommandResult {
+        self.write_ahead(&server.data, &lock, ahead)?;
+        let proposed = self.propose(&server.data, keys, batch, notes)?;
+        drop(memory);
+        drop(lock);
+        if let Some(batch) = proposed {
+            server.data.await_commit(batch)?;
+        }
+        effects.into_iter().for_each(|effect| effect.release(server));
+        Ok(())
+    }
+
+    /// Writes the elements of a new collection, which no command sees before the root is written. The
+    /// queue is free between the batches, so other clients wait for two of them at most.
+    fn write_ahead(
+        &self,
+        data: &Data,
+        lock: &WriteLock<'_>,
+        batches: Vec<WriteBatch>,
+    ) -> CommandResult {
+        let queue = data.write_queues.of(self.queue_id);
+        let first = batches.first().and_then(|batch| batch.operations().next());
+        if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
+            lock.add_collection(&mut queue.lock(), id);
+        }
+        let mut earlier = None;
+        for batch in batches {
+            let mut state = queue.lock();
+            // On a busy machine the lease may expire for a moment. Only the root needs it.
+            if data.cluster.is_some() && !state.is_in_term(self.term) {
+                return Err(LOST);
+            }
+            let proposed = state.propose(batch);
+            drop(state);
+            if let Some(earlier) = earlier.replace(proposed) {
+                data.await_turn_after(earlier)?;
+            }
+        }
+        // An answered batch has renewed the lease, which the root needs.
+        Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
+    }
+
+    /// Proposes a batch, unless it is empty. `keys` are those that the caller has locked.
     ///
     /// # Errors
     /// If this node no longer leads the shard, or some of the keys now belong to another shard, where
     /// they are not locked. Nothing is written then.
-    pub fn propose(
+    fn propose(
         &self,
         data: &Data,
         keys: &[&[u8]],
-        Effects { ahead, batch, notes, .. }: Effects,
+        batch: WriteBatch,
+        notes: Vec<Note>,
     ) -> Result<Option<BatchId>, CommandError> {
         let is_here = |key: &[u8]| data.write_queues.queue_of(key) == self.queue_id;
         let mut state = data.write_queues.of(self.queue_id).lock();
@@ -183,25 +258,8 @@ impl Detached {
                 return Err(LOST);
             }
         }
-        for elements in ahead {
-            state.propose_ahead(elements)?;
-        }
         Ok(Some(state.propose_noted(batch, notes)))
     }
-}
-
-/// Waits until the [proposed](Detached::propose) batch, if any, is committed. Then publishes the
-/// messages of its commands. Publishes nothing if the batch fails.
-pub(super) fn publish_after_commit(
-    server: &Arc<Server>,
-    batch: Option<BatchId>,
-    messages: Vec<Publication>,
-) -> CommandResult {
-    if let Some(batch) = batch {
-        server.data.await_commit(batch)?;
-    }
-    messages.into_iter().for_each(|message| server.publish(message));
-    Ok(())
 }
 
 /// The log of a private queue. It gets the elements of new collections. Other effects are taken from the

@@ -11,21 +11,20 @@
 //! The [lock](WriteLock) delays commands that may write the same keys. The elements of a new large
 //! collection are written in several batches before the last one, and other clients write between them.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth::{EntryRef, Snapshot, WriteBatch};
+use aryavarth::{EntryRef, Snapshot};
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::Data;
-use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY, LOST};
+use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::write_lock::{WriteLock, lock_records};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueIds};
 
-use super::detached::{Detached, Effects};
+use super::detached::{Detached, Finished};
 use super::observers;
 use crate::jobs::Job;
 use crate::run::{After, ServerContext};
@@ -43,14 +42,12 @@ struct LongCommand {
     detached: Detached,
     request: OwnedRequest,
     has_other_keys: bool,
-    /// Number of lookups that were counted as hits or misses.
-    counted_lookups: Cell<usize>,
     /// Whether the client gets the reply.
     replies: ReplyMode,
 }
 
 /// The result of a command, and its effects. A job writes the reply, and does not read the keys.
-type Evaluated = (Result<Option<Job>, CommandError>, Effects);
+type Evaluated = (Result<Option<Job>, CommandError>, Finished);
 
 /// Runs a command again on another thread, while the connection waits.
 pub(crate) fn start(
@@ -63,7 +60,6 @@ pub(crate) fn start(
     let reads = &cx.turn.access.element_reads;
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
-        counted_lookups: Cell::new(reads.lookups.max(reads.counted_lookups)),
         replies: cx.session.replies,
         detached: Detached::of(cx),
         request: OwnedRequest::copy(args),
@@ -85,19 +81,15 @@ impl LongCommand {
         let mut evaluated = self.evaluate(server, reply);
         // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
         let has_ended = self.detached.snapshot.take().is_some_and(|it| it.has_ended());
-        if has_ended || lock.is_none() && !evaluated.1.batch.is_empty() {
+        if has_ended || lock.is_none() && evaluated.1.has_writes() {
             reply.buffer().truncate(start);
             lock = Some(lock.map_or_else(|| self.lock(server), Ok)?);
             evaluated = self.evaluate(server, reply);
         }
-        let (job, effects) = (evaluated.0?, evaluated.1);
-        if lock.is_none() {
-            self.detached.confirm(server.cluster.as_deref())?;
-        }
-        if let Some(lock) = lock
-            && let Some(batch) = self.write(&server.data, lock, effects)?
-        {
-            server.data.await_commit(batch)?;
+        let job = evaluated.0?;
+        match lock {
+            Some(lock) => self.detached.commit(server, lock, &self.keys(), evaluated.1)?,
+            None => self.detached.confirm(server.cluster.as_deref())?,
         }
         job.map_or(Ok(()), |job| job(server, reply))
     }
@@ -171,47 +163,6 @@ impl LongCommand {
             .collect()
     }
 
-    /// Proposes the effects, and releases the lock. Returns the last batch, if there are any effects.
-    fn write(
-        &self,
-        data: &Data,
-        lock: WriteLock<'_>,
-        mut effects: Effects,
-    ) -> Result<Option<BatchId>, CommandError> {
-        self.write_ahead(data, &lock, std::mem::take(&mut effects.ahead))?;
-        self.detached.propose(data, &self.keys(), effects)
-    }
-
-    /// Writes the elements of a new collection, which no command sees before the root is written. The
-    /// queue is free between the batches, so other clients wait for two of them at most.
-    fn write_ahead(
-        &self,
-        data: &Data,
-        lock: &WriteLock<'_>,
-        batches: Vec<WriteBatch>,
-    ) -> CommandResult {
-        let queue = data.write_queues.of(self.detached.queue_id);
-        let first = batches.first().and_then(|batch| batch.operations().next());
-        if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
-            lock.add_collection(&mut queue.lock(), id);
-        }
-        let mut earlier = None;
-        for batch in batches {
-            let mut state = queue.lock();
-            // On a busy machine the lease may expire for a moment. Only the root needs it.
-            if data.cluster.is_some() && !state.is_in_term(self.detached.term) {
-                return Err(LOST);
-            }
-            let proposed = state.propose(batch);
-            drop(state);
-            if let Some(earlier) = earlier.replace(proposed) {
-                data.await_turn_after(earlier)?;
-            }
-        }
-        // An answered batch has renewed the lease, which the root needs.
-        Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
-    }
-
     fn evaluate(&self, server: &Arc<Server>, reply: &mut Reply<'_>) -> Evaluated {
         self.detached.run(server, Mode::Single, |cx| self.perform(cx, reply))
     }
@@ -223,21 +174,17 @@ impl LongCommand {
     ) -> Result<Option<Job>, CommandError> {
         let args = self.request.args();
         cx.session.replies = self.replies;
-        cx.turn.access.element_reads.counted_lookups = self.counted_lookups.get();
         if cx.session.receiver.is_some() {
             observers::remember_reads(cx, args);
         }
-        let result = cx.call_long(args, reply);
-        let lookups = cx.turn.access.element_reads.lookups;
-        self.counted_lookups.set(lookups.max(self.counted_lookups.get()));
-        result?;
+        cx.call_long(args, reply)?;
         if reply.is_cut() {
             return Err(LONG_REPLY);
         }
         match std::mem::replace(&mut cx.after, After::Nothing) {
             After::Nothing => Ok(None),
             After::Job(job) => Ok(Some(job)),
-            After::Task | After::Until(_) | After::Keys(_) | After::Turn => Err(KEYS_CHANGED),
+            After::Task | After::Until(_) | After::Keys(_) => Err(KEYS_CHANGED),
         }
     }
 }

@@ -9,10 +9,11 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `unit` | a request commits as a whole or is undone; its effects, time and memory |
+//! | `detached` | runs and commits a unit on another thread |
 //! | `turn`, `context` | what the requests of one read share; what one of them gets |
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
-//! | `undo` | takes back the effects of a script or a transaction |
 //! | `audit` | logs changes of settings, users and the topology |
 //! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 
@@ -28,7 +29,7 @@ pub(crate) mod script;
 pub(crate) mod timing;
 pub(crate) mod transaction;
 pub(crate) mod turn;
-mod undo;
+pub(crate) mod unit;
 
 pub(crate) use self::context::{After, Entry, Handler, Resolver, ServerContext, ServerHandler};
 pub(crate) use self::turn::Turn;

@@ -24,7 +24,7 @@ pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
 
 /// Shows a script that will run, before its commands.
 #[cold]
-pub(crate) fn show_script(cx: &ServerContext<'_, '_>, args: Args<'_>) {
+pub(crate) fn show_script(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if cx.spec.flags.contains(Flags::SKIP_MONITOR)
         && cx.spec.categories.contains(Categories::SCRIPTING)
     {
@@ -34,18 +34,18 @@ pub(crate) fn show_script(cx: &ServerContext<'_, '_>, args: Args<'_>) {
 
 /// Shows a command that has run. Commands of operators are not shown, as in Redis.
 #[cold]
-pub(crate) fn show(cx: &ServerContext<'_, '_>, args: Args<'_>) {
+pub(crate) fn show(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if !cx.spec.flags.intersects(Flags::ADMIN.with(Flags::SKIP_MONITOR)) {
         send(cx, args);
     }
 }
 
-fn send(cx: &ServerContext<'_, '_>, args: Args<'_>) {
+fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
     // What workers cannot deliver in time is not shown.
     if !cx.session.sender.is_trusted() && !cx.server().notifier.is_congested() {
-        notifier.send(notifier.monitors.show(&cx.session.client, caller, args));
+        cx.turn.unit.show(notifier, notifier.monitors.show(&cx.session.client, caller, args));
     }
 }
 

@@ -17,27 +17,21 @@ mod host;
 mod long;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags as CommandFlags;
-use aryavarth_cluster::clock;
-use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
+use aryavarth_data::error::{CommandError, CommandResult, Needs, OUT_OF_MEMORY};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
 
-use self::host::{Place, Rights, ScriptHost};
-pub(super) use self::long::ENDING;
+use self::host::ScriptHost;
 use super::Resolver;
-use super::undo::UndoPoint;
 use crate::run::ServerContext;
 use crate::scripting::functions::{self, Loaded};
-use crate::scripting::running::{Allowance, Kind, Running};
+use crate::scripting::running::{Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
 
-/// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
-const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
 /// Arguments before the keys: the command, the script, the number of keys.
 const BEFORE_KEYS: usize = 3;
 
@@ -130,108 +124,77 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     program.check(cx)?;
-    let allowance = if cx.mode == Mode::Single { Allowance::Trial } else { cx.turn.allowance };
-    let is_long = cx.session.waiting.has_fetched_enough()
-        || matches!(&program, Program::Script(script) if is_long(script));
-    if allowance == Allowance::Spent {
-        return Err(NOT_RUN);
-    } else if allowance == Allowance::Trial && is_long {
-        return after_stop(cx, program, (args, keys), resolver, reply);
-    }
-    program.prepare(&cx.server().config)?;
-    // From here on, the queue is locked, so no other write comes between.
-    cx.data().see_uncommitted();
-    if cx.mode == Mode::Single && cx.spec.may_write() {
-        cx.data().limits().make_room_for(args.bytes());
-    }
-    // Also in a transaction: the script must not replace what earlier commands have written, as
-    // that could not be taken back.
-    let (server, undo) = (cx.server(), UndoPoint::new(cx, reply));
-    let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
-    let rights = Rights::new(cx.spec, program.flags(), first_key);
-    let running = (allowance == Allowance::Full)
-        .then(|| Arc::new(Running::new(program.kind(), program.name(), OwnedRequest::copy(args))));
-    let _listed = running.as_ref().map(|running| server.scripting.running.add(running));
-    let longest = longest_in_transaction(server.config.hot().busy_reply_threshold());
-    let place = match running.clone() {
-        Some(running) => Place::Transaction { running, longest },
-        None => Place::Worker { checks: 0, since: clock::monotonic() },
-    };
-    let database = cx.session.database;
-    let mut host = ScriptHost::new(cx, undo.savepoint.operations, rights, place, resolver);
-    let mut outcome = program.run(&server.config, (args, keys), &mut host, reply);
-    let has_missed = host.has_missed();
-    if host.is_locked_out() || has_missed {
-        outcome = Ok(Err(RunError::Stopped));
-    }
-    if let Some(outcome) = outcome.as_ref().ok().filter(|_| !has_missed) {
-        host.finish(outcome);
-    }
-    // `SELECT` changes the database of the script only.
-    cx.session.select(database);
-    match outcome? {
-        Ok(()) => Ok(()),
-        Err(RunError::Raised { text, .. }) if !text.starts_with(NO_MEMORY_TEXT) => {
-            Err(CommandError::new(text))
+    let invocation = Invocation { program: &program, args, keys, resolver, mode: cx.mode };
+    match invocation.run(cx, reply) {
+        // A transaction moves only as a whole.
+        Err(CommandError::Again(Needs::OtherThread)) if cx.mode == Mode::Single => {
+            long::start(cx, program, (args, keys), resolver, reply)
         }
-        Err(error) => {
-            // Half of a script must not take effect.
-            undo.restore(cx, reply);
-            if has_missed {
-                return Err(aryavarth::Error::NotInMemory.into());
-            }
-            if let RunError::Raised { text, .. } = error {
-                return Err(CommandError::new(text));
-            }
-            after_stop(cx, program, (args, keys), resolver, reply)
-                .map_err(|error| running.and_then(|running| running.killed()).unwrap_or(error))
-        }
+        result => result,
     }
 }
 
-/// Starts a program again on another thread. A transaction can only move as a whole.
-fn after_stop(
-    cx: &mut ServerContext<'_, '_>,
-    program: Program,
-    words: (Args<'_>, usize),
+/// A program with its arguments, of which the first `keys` are keys.
+struct Invocation<'i> {
+    program: &'i Program,
+    args: Args<'i>,
+    keys: usize,
     resolver: Resolver,
-    reply: &mut Reply<'_>,
-) -> CommandResult {
-    if cx.mode == Mode::Single {
-        return long::start(cx, program, words, resolver, reply);
-    }
-    match std::mem::replace(&mut cx.turn.allowance, Allowance::Spent) {
-        // The transaction starts again, so the statistics must not count an error.
-        Allowance::Trial => Ok(()),
-        Allowance::Full | Allowance::Spent => Err(TOO_LONG),
-    }
+    /// Whether the client has sent it in a transaction.
+    mode: Mode,
 }
 
-/// How long a script in `MULTI` may run.
-fn longest_in_transaction(busy_reply_threshold: Option<Duration>) -> Duration {
-    busy_reply_threshold.unwrap_or(DEFAULT_LONGEST)
+impl Invocation<'_> {
+    /// Runs the program on this thread.
+    #[inline]
+    fn run(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+        let Invocation { program, args, .. } = *self;
+        if !cx.turn.unit.is_on_worker() {
+            return self.run_killable(cx, reply);
+        }
+        if cx.session.waiting.has_fetched_enough()
+            || matches!(program, Program::Script(script) if is_long(script))
+        {
+            return Err(Needs::OtherThread.into());
+        }
+        if self.mode == Mode::Single && cx.spec.may_write() {
+            cx.data().limits().make_room_for(args.bytes());
+        }
+        self.interpret(cx, None, reply)
+    }
+
+    /// Runs the program so that `SCRIPT KILL` and `FUNCTION STATS` find it.
+    #[cold]
+    fn run_killable(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+        cx.turn.unit.admit_script()?;
+        let request = OwnedRequest::copy(self.args);
+        let running = Arc::new(Running::new(self.program.kind(), self.program.name(), request));
+        let _listed = cx.server().scripting.running.add(&running);
+        self.interpret(cx, Some(&running), reply)
+    }
+
+    fn interpret(
+        &self,
+        cx: &mut ServerContext<'_, '_>,
+        running: Option<&Running>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let config = &cx.server().config;
+        self.program.prepare(config)?;
+        cx.data().see_uncommitted();
+        cx.atomically(reply, |cx, reply| {
+            let database = cx.session.database;
+            let mut host = ScriptHost::new(cx, self, running);
+            let outcome = self.program.run(config, (self.args, self.keys), &mut host, reply)?;
+            let result = host.finish(outcome);
+            // `SELECT` changes the database of the script only.
+            cx.session.select(database);
+            result
+        })
+    }
 }
 
 const NO_CLUSTER: CommandError =
     CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const MAY_WRITE: CommandError =
     CommandError::text("ERR Can not execute a script with write flag using *_ro command.");
-const NOT_RUN: CommandError = CommandError::text(
-    "ERR The script was not run: earlier scripts of the transaction ran too long",
-);
-const TOO_LONG: CommandError = CommandError::text(
-    "ERR The script was stopped, and has written nothing: in MULTI, it may run no longer than \
-     busy-reply-threshold",
-);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_script_in_a_transaction_always_has_a_time_limit() {
-        let threshold = Duration::from_millis(20);
-        assert_eq!(longest_in_transaction(Some(threshold)), threshold);
-        assert_eq!(longest_in_transaction(None), Duration::from_secs(5));
-    }
-}

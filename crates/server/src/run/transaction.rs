@@ -10,7 +10,6 @@
 
 mod long;
 mod role_change;
-mod trial;
 
 use std::sync::atomic::Ordering;
 
@@ -20,20 +19,18 @@ use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
-use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
-use aryavarth_write_path::{QueueGuard, State, WatchFlag, WriteQueues, planted};
+use aryavarth_write_path::{State, WatchFlag, WriteQueues, planted};
 
 pub(crate) use self::long::is_long;
-pub(crate) use self::trial::is_repeatable;
-use super::undo::UndoPoint;
+use super::unit::Allowance;
 use super::{Entry, Resolver, denial};
 use crate::proxy::replicated::Replicated;
-use crate::run::{After, ServerContext};
-use crate::scripting::running::Allowance;
+use crate::run::ServerContext;
 use crate::server::Server;
 
 /// The error of an `EXEC` after a queued command was refused.
@@ -55,8 +52,7 @@ pub(crate) fn watch(
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
             cx.session.waiting.watched = number;
-            cx.after = After::Turn;
-            return Ok(());
+            return Err(Needs::NextTurn.into());
         }
         if cx.session.watched.contains(database, key)
             || (number > 0 && planted::later_keys_are_not_watched())
@@ -115,14 +111,9 @@ pub(crate) fn run(
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
     let are_unchanged =
         are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
-    let is_trial = transaction.has_script() || cx.turn.access.attempt.is_running();
-    if are_unchanged && !transaction.has_errors && is_trial {
-        let outcome = check_log(cx.queue(), &transaction)
-            .and_then(|()| trial::run(cx, transaction, resolver, reply));
-        if !cx.turn.access.attempt.has_missed() {
-            forget_watched(cx);
-        }
-        return outcome;
+    let may_run_again = transaction.has_script() || cx.turn.access.attempt.is_running();
+    if are_unchanged && !transaction.has_errors && may_run_again {
+        return try_on_worker(cx, transaction, resolver, reply);
     }
     forget_watched(cx);
     if transaction.has_errors {
@@ -137,6 +128,41 @@ pub(crate) fn run(
     }
     check_log(cx.queue(), &transaction)?;
     run_all(cx, &transaction, resolver, reply)
+}
+
+/// Runs a transaction that may miss a record, or whose scripts may take long. Its keys stay watched
+/// until its last run.
+fn try_on_worker(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if !transaction.commands().all(|(spec, _)| can_be_undone(spec)) {
+        return long::start(cx, transaction, resolver, reply);
+    }
+    let result = check_log(cx.queue(), &transaction)
+        .and_then(|()| run_all(cx, &transaction, resolver, reply));
+    match result {
+        Err(CommandError::Again(Needs::OtherThread)) => {
+            return long::start(cx, transaction, resolver, reply);
+        }
+        Err(CommandError::Again(_)) => cx.session.set_transaction(Some(transaction)),
+        _ => forget_watched(cx),
+    }
+    result
+}
+
+/// Whether a command changes neither its connection nor the server, as `HELLO` and `CONFIG SET` do.
+fn can_be_undone(spec: &Spec) -> bool {
+    let has_other_effects =
+        spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
+    spec.is_script() || spec.special == Special::Select || !has_other_effects
+}
+
+/// Whether a transaction can run again after it has missed a record.
+pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| can_be_undone(spec) && !spec.writes_all_keys())
 }
 
 /// Whether a transaction changes the users or settings of a replicated server. It must hold neither
@@ -156,23 +182,25 @@ fn uses_indexes(transaction: &Transaction) -> bool {
 /// Runs all commands of a transaction.
 ///
 /// # Errors
-/// If it writes, and a key has a corrupt record. Also if a write lacks memory. No key has changed then.
+/// Why the transaction was undone.
 fn run_all(
     cx: &mut ServerContext<'_, '_>,
     transaction: &Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    run_while(cx, transaction, resolver, reply, |_| true)
+    let result = cx.atomically(reply, |cx, reply| run_each(cx, transaction, resolver, reply));
+    result.map_err(|error| match error {
+        CommandError::Again(_) | CommandError::Retry(_) => error,
+        error => aborted(&error.to_string()),
+    })
 }
 
-/// As [`run_all`], but asks `continues` after each command.
-fn run_while(
+fn run_each(
     cx: &mut ServerContext<'_, '_>,
     transaction: &Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
-    mut continues: impl FnMut(Allowance) -> bool,
 ) -> CommandResult {
     check_keys(cx, transaction)?;
     // Many short writes are copied like one long request, and count as in `charge_request`.
@@ -184,27 +212,47 @@ fn run_while(
         && cx.server().config.hot().clients_memory().is_none()
         && !copies.take(bytes)
     {
-        return Err(aborted(NO_MEMORY_TEXT));
+        return Err(NO_MEMORY);
     }
-    cx.call.first_own = cx.queue().gathered().0;
-    let undo = UndoPoint::new(cx, reply);
+    let mut allowance = transaction.has_script().then_some(Allowance::TRANSACTION);
+    let first = reply.buffer().len();
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
+        if let Some(allowance) = &mut allowance {
+            cx.check_limits(allowance)?;
+        }
         // All writes are done, and the replies to reads would be dropped.
-        if !cx.data().overflows(reply, undo.reply_start) || !spec.flags.contains(Flags::READONLY) {
-            let entry = resolver(args).expect("only known commands are queued");
-            let error = run_queued(cx, entry, args, reply);
-            // Redis would have run the command, so applications do not expect the others without it.
-            if error.is_some_and(|text| spec.may_write() && text.starts_with(NO_MEMORY_TEXT)) {
-                undo.restore(cx, reply);
-                return Err(aborted(NO_MEMORY_TEXT));
-            }
+        if spec.flags.contains(Flags::READONLY) && cx.data().overflows(reply, first) {
+            continue;
         }
-        if cx.turn.access.attempt.has_missed() || !continues(cx.turn.allowance) {
-            break;
+        let entry = resolver(args).expect("only known commands are queued");
+        let start = reply.buffer().len();
+        let result = cx.time_part(entry.0, args, |cx| {
+            permit(cx, entry.0, args)?;
+            cx.run_part(entry, args, reply)
+        });
+        let Err(error) = result else { continue };
+        if is_ended_by(&error, transaction, cx.session) {
+            return Err(error);
         }
+        let text = error.to_string();
+        cx.count_error(&text);
+        reply.buffer().truncate(start);
+        reply.error(&text);
     }
     Ok(())
+}
+
+/// Whether the error of a command undoes its transaction. Redis would have run such a command, so
+/// applications do not expect the others without it.
+fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
+    match error {
+        // A file or a source has acknowledged the other writes. The replay reports this error.
+        CommandError::Limit(_) => !session.sender.is_trusted(),
+        // A corrupt record must not hide the other keys from a reader.
+        CommandError::Store(_) => transaction.may_write(),
+        error => error.undoes_unit(),
+    }
 }
 
 /// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise only
@@ -218,7 +266,7 @@ fn check_log(state: &State, transaction: &Transaction) -> CommandResult {
     refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
 }
 
-/// The same if it writes, and one of its keys has a corrupt record.
+/// Fails before the first command if the transaction writes, and one of its keys has a corrupt record.
 fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> CommandResult {
     if !transaction.may_write() {
         return Ok(());
@@ -232,8 +280,7 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
                 number.and_then(|it| cx.server().data.databases.find(it)).unwrap_or(database);
         }
         let keys = spec.key_names(&args);
-        let probed = cx.data().in_database(database, |cx| cx.probe(keys));
-        probed.map_err(|error| aborted(&error.to_string()))?;
+        cx.data().in_database(database, |cx| cx.probe(keys))?;
     }
     Ok(())
 }
@@ -247,8 +294,7 @@ pub(crate) fn aborted(why: &str) -> CommandError {
 /// Ends a transaction whose `EXEC` was refused.
 pub(crate) fn abort(session: &mut Session, server: &Server) {
     session.set_transaction(None);
-    let mut guard = QueueGuard::new(&server.data.write_queues);
-    server.unwatch(&mut guard, session.take_watched());
+    server.unwatch(session.take_watched());
 }
 
 /// Whether no watched key was written to or has expired meanwhile.
@@ -268,25 +314,6 @@ fn are_unchanged(
     !write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
-/// Runs a command of the transaction and writes its reply or its error. Returns that error.
-fn run_queued(
-    cx: &mut ServerContext<'_, '_>,
-    entry: Entry,
-    args: Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Option<String> {
-    let start = reply.buffer().len();
-    let result = cx.time_part(entry.0, args, |cx| {
-        permit(cx, entry.0, args)?;
-        cx.run_part(entry, cx.call.first_own, args, reply)
-    });
-    let text = result.err().filter(|_| !cx.turn.access.attempt.has_missed())?.to_string();
-    cx.turn.stats.error(&text);
-    reply.buffer().truncate(start);
-    reply.error(&text);
-    Some(text)
-}
-
 /// Checks permissions again: they may have changed since the command was queued.
 fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResult {
     if cx.session.sender.is_trusted() {
@@ -294,7 +321,9 @@ fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> Comman
     }
     let acl = &cx.server().acl;
     let Err(denial) = denial::check(acl, cx.session, spec, args) else { return Ok(()) };
-    denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
+    if cx.turn.access.tally.is_new() {
+        denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
+    }
     // The words are those of Redis for this occasion.
     let reason = match denial {
         Denial::Command => "no permission to execute the command or subcommand",
@@ -312,11 +341,7 @@ fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> Comman
 
 pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
     if !cx.session.watched.is_empty() {
-        let watched = cx.session.take_watched();
-        let server = cx.server();
-        let access = &mut cx.turn.access;
-        // On a full disk, the holder of a queue waits for readers.
-        access.reader.interrupted(|| server.unwatch(&mut access.guard, watched));
+        cx.turn.unwatch(cx.session);
     }
 }
 

@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use aryavarth::Misses;
 use aryavarth_cluster::clock;
-use aryavarth_connections::clients::Publication;
 use aryavarth_connections::net::{ColdReads, WorkerHandle};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::WorkerStats;
 use aryavarth_data::Sender;
 use aryavarth_data::handles::access::{DataAccess, ReadClock};
-use aryavarth_data::memory::Charge;
 use aryavarth_write_path::TouchedQueues;
 
-use crate::scripting::running::Allowance;
+use super::unit::Unit;
 use crate::server::Server;
 
 pub struct Turn<'s> {
@@ -32,12 +30,7 @@ pub struct Turn<'s> {
     pub(crate) runs_script: bool,
     /// Whether the current transaction holds no lock, so that `REPLICAOF` can wait for writes.
     pub(crate) may_change_role: bool,
-    /// For the scripts of the current transaction.
-    pub(crate) allowance: Allowance,
-    /// Messages that the current command publishes.
-    pub(crate) published: Vec<Publication>,
-    /// Memory that outlives a command: writes and messages of transactions and scripts, new subscriptions.
-    pub(crate) held_back: Charge<'s>,
+    pub(crate) unit: Unit<'s>,
 }
 
 impl<'s> Turn<'s> {
@@ -66,9 +59,7 @@ impl<'s> Turn<'s> {
             read_at: began,
             runs_script: false,
             may_change_role: false,
-            allowance: Allowance::default(),
-            published: Vec::new(),
-            held_back: server.data.charge(sender),
+            unit: Unit::on_worker(server.data.charge(sender)),
         }
     }
 
@@ -95,6 +86,14 @@ impl<'s> Turn<'s> {
         session.waiting.fetches += 1;
         self.cold_reads.missed(self.began);
         Misses::take()
+    }
+
+    /// Stops to watch the keys of a session.
+    pub(crate) fn unwatch(&mut self, session: &mut Session) {
+        let access = &mut self.access;
+        self.server.unwatch_by(session.take_watched(), |queue_id, key, flag| {
+            access.queue(queue_id).unwatch(key, flag);
+        });
     }
 
     /// Prefetches what reading these keys will need, all at once.

@@ -15,18 +15,6 @@ pub(crate) enum Kind {
     Function,
 }
 
-/// How the next script of a transaction runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Allowance {
-    /// For a few milliseconds, as the transaction can start again on a thread for scripts.
-    Trial,
-    /// Until it is killed, or for `busy-reply-threshold`.
-    #[default]
-    Full,
-    /// Not at all: an earlier script was stopped. So one `SCRIPT KILL` ends many endless ones.
-    Spent,
-}
-
 /// A running script.
 #[derive(Debug)]
 pub(crate) struct Running {
@@ -53,14 +41,11 @@ impl Running {
         }
     }
 
-    pub fn is_killed(&self) -> bool {
-        self.is_killed.load(Ordering::Relaxed)
-    }
-
-    /// The error of the script, if it was killed.
-    pub fn killed(&self) -> Option<CommandError> {
-        let text = format!("ERR Script killed by user with SCRIPT KILL... script: {}", self.name);
-        self.is_killed().then(|| CommandError::new(text))
+    /// The error reply of the script, if it was killed.
+    pub fn killed(&self) -> Option<String> {
+        let text =
+            || format!("ERR Script killed by user with SCRIPT KILL... script: {}", self.name);
+        self.is_killed.load(Ordering::Relaxed).then(text)
     }
 
     pub fn note_write(&self) {

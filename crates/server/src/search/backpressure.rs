@@ -14,21 +14,21 @@ const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// Only so many keys of a request are compared with the prefixes.
 const COMPARED_KEYS: usize = 16;
 
-/// Whether a write should wait. It has arrived at `read_at`, by the monotonic clock.
+/// Until when a write should wait, if at all. It has arrived at `read_at`, by the monotonic clock.
 #[cold]
-pub(crate) fn must_wait(
+pub(crate) fn delays_until(
     indexer: &Indexer,
     session: &Session,
     (spec, args): (&Spec, Args<'_>),
     read_at: Duration,
-) -> bool {
+) -> Option<Duration> {
     let now = clock::monotonic();
     // The replication stream is never slowed: a primary disconnects a replica that lags.
     if session.sender.is_trusted()
         || session.database != Database::FIRST
-        || now.saturating_sub(read_at) > LONGEST_DELAY
+        || now.saturating_sub(read_at) >= LONGEST_DELAY
     {
-        return false;
+        return None;
     }
     let transaction = session.transaction.as_ref().filter(|_| spec.special == Special::Exec);
     let keys: Vec<&[u8]> = match transaction {
@@ -38,5 +38,5 @@ pub(crate) fn must_wait(
         }
         None => spec.keys(&args).take(COMPARED_KEYS).filter_map(|at| args.get(at)).collect(),
     };
-    indexer.slows(&keys, now)
+    Some(indexer.slows_until(&keys, now)?.min(read_at + LONGEST_DELAY))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aryavarth_connections::clients::Kind;
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
-use aryavarth_write_path::{QueueGuard, WatchFlag};
+use aryavarth_write_path::{QueueGuard, QueueId, WatchFlag};
 
 use super::Server;
 use crate::proxy::watch;
@@ -20,7 +20,7 @@ impl Server {
     /// Called when a connection is closed.
     pub(crate) fn leave(&self, session: &mut Session) {
         session.end_loan();
-        self.unwatch(&mut QueueGuard::new(&self.data.write_queues), session.take_watched());
+        self.unwatch(session.take_watched());
         if let Some(transaction) = session.transaction.take() {
             self.discard(transaction);
         }
@@ -38,17 +38,23 @@ impl Server {
 
     /// Stops to watch keys that were [taken](Session::take_watched) from a session. Meanwhile, writes
     /// may raise the flag, which has no effect any more.
-    pub(crate) fn unwatch(
+    pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
+        let mut guard = QueueGuard::new(&self.data.write_queues);
+        self.unwatch_by(watched, |queue_id, key, flag| guard.lock(queue_id).unwatch(key, flag));
+    }
+
+    /// The same for a caller that may have locked a queue. It removes the keys itself, if they are few.
+    pub(crate) fn unwatch_by(
         &self,
-        guard: &mut QueueGuard<'_>,
         (watched, flag): (WatchedKeys, WatchFlag),
+        mut remove: impl FnMut(QueueId, &[u8], &WatchFlag),
     ) {
         if let Some(ticket) = watched.take_ticket() {
             watch::release(self, ticket);
         }
         if watched.len() <= AT_ONCE {
             for (_, key, Watched { queue_id, .. }) in watched.iter() {
-                guard.lock(queue_id).unwatch(key, &flag);
+                remove(queue_id, key, &flag);
             }
             return;
         }

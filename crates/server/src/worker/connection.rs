@@ -15,6 +15,7 @@ use aryavarth_settings::{Hot, OutputLimit};
 
 use super::deliver::{HeldInvalidations, HeldMessages};
 use super::ready::RecentTurns;
+use crate::dispatch::Obstacle;
 
 /// Bytes read at once while a large request comes in.
 const LARGE_READ: usize = 1 << 20;
@@ -43,8 +44,7 @@ pub(super) enum BlockedOn {
     Until(Duration),
     /// The end of `CLIENT PAUSE`: this moment of the monotonic clock, or earlier.
     Pause(Duration),
-    /// The release of a write lock.
-    WriteLock,
+    Obstacle(Obstacle),
     /// A write to one of the keys of its command, until this moment of the monotonic clock.
     Keys(Option<Duration>),
     /// The reply of another node, where its command may wait for a write.
@@ -434,7 +434,7 @@ impl Connection {
                 BlockedOn::Pause(_) | BlockedOn::Leader => true,
                 BlockedOn::Keys(_) => self.client().blocked.end(),
                 // Otherwise wrong logins at the admin endpoint could use up `maxclients`.
-                BlockedOn::Until(_) => self.session.is_console,
+                BlockedOn::Until(_) | BlockedOn::Obstacle(_) => self.session.is_console,
                 _ => false,
             }
     }

@@ -115,8 +115,14 @@ impl Worker {
     pub(super) fn serve_waiters(&mut self, queue_id: QueueId) {
         let mut turn =
             Turn::new(&self.server, self.number, Sender::Client, &self.cold_reads, &self.touched);
-        turn.access.queue(queue_id).waiters().resume();
+        let waiters = turn.access.queue(queue_id).waiters();
+        let may_delay_writers = waiters.are_interrupted();
+        waiters.resume();
         turn.serve_waiters();
+        drop(turn);
+        if may_delay_writers {
+            self.server.data.announce_lock_change();
+        }
     }
 
     /// Ends the wait of a connection with a reply.

@@ -15,6 +15,7 @@ use mio::net::UnixStream as Watched;
 
 use super::connection::BlockedOn;
 use super::{Worker, prepare_workers};
+use crate::dispatch::Obstacle;
 use crate::error::{Error, Result};
 use crate::server::Server;
 
@@ -28,7 +29,7 @@ const WAIT: Duration = Duration::from_millis(1);
 pub(crate) enum IdleState {
     /// It waits for more bytes.
     Listening,
-    /// It waits for a moment to come, or for a key.
+    /// It waits for a moment to come, for a key, or for the eviction.
     Blocked,
     /// It is closed.
     Closed,
@@ -141,7 +142,12 @@ impl ManualWorker {
         let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;
         match connection.blocked_on {
             BlockedOn::Nothing if is_idle => Some(IdleState::Listening),
-            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::Keys(_) if is_idle => {
+            BlockedOn::Until(_)
+            | BlockedOn::Pause(_)
+            | BlockedOn::Keys(_)
+            | BlockedOn::Obstacle(Obstacle::Eviction { .. })
+                if is_idle =>
+            {
                 Some(IdleState::Blocked)
             }
             _ => None,

@@ -124,7 +124,7 @@ impl From<Wait> for BlockedOn {
         match wait {
             Wait::Job | Wait::Disk => BlockedOn::Job,
             Wait::Until(moment) => BlockedOn::Until(moment),
-            Wait::WriteLock => BlockedOn::WriteLock,
+            Wait::Obstacle(obstacle) => BlockedOn::Obstacle(obstacle),
             Wait::Pause(moment) => BlockedOn::Pause(moment),
             Wait::Keys(until) => BlockedOn::Keys(until),
             Wait::Leader => BlockedOn::Leader,

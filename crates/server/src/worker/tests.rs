@@ -17,7 +17,7 @@ use aryavarth_settings::{Config, Sources};
 use super::*;
 use crate::startup::assemble;
 
-fn server() -> Arc<Server> {
+pub(super) fn server() -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");
     config.io_threads = 1;

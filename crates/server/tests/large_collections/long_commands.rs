@@ -309,3 +309,31 @@ fn each_key_of_a_long_watch_is_watched() {
     }
     test.stop();
 }
+
+#[test]
+fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
+    // The script needs a hundredth of it as CPU time.
+    const THRESHOLD: Duration = Duration::from_secs(1);
+    let (test, disk) = start_on_test_disk();
+    let mut user = Client::new(&test);
+    let mut writer = Client::new(&test);
+    user.push(1000);
+    user.call("MSET 7 a 8 b");
+    user.call(&format!("CONFIG SET busy-reply-threshold {}", THRESHOLD.as_millis()));
+    // The loops let the server check the time. `HELLO` moves the transaction at once.
+    let script = "for i = 1, 5000 do end \
+        local removed = redis.call('DEL', unpack(redis.call('LRANGE', 'list', 0, 99))) \
+        for i = 1, 5000 do end return removed";
+    user.call("MULTI");
+    user.call("HELLO 2");
+    user.0.send(&["EVAL", script, "0"]).unwrap();
+    user.reply();
+    user.call("DEL list");
+    let held = disk.hold_script(AMONG_ITEMS, || user.send("EXEC"));
+    writer.send("INCR 7");
+    std::thread::sleep(THRESHOLD + THRESHOLD / 4);
+    drop(held);
+    let Reply::Array(replies) = user.reply() else { panic!("the transaction was undone") };
+    assert_eq!(replies[1..], [Reply::Integer(2), Reply::Integer(1)]);
+    assert_eq!(writer.reply(), Reply::Integer(1));
+}

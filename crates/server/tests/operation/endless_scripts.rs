@@ -10,6 +10,7 @@ use aryavarth_testkit::eventually;
 use super::service::Service;
 
 const ENDLESS: &str = "EVAL 'redis.call(\"INCR\", \"half\") while true do end' 0";
+const IDLE: &str = "EVAL 'while true do end' 0";
 /// More instructions than a worker runs.
 const SLOW: &str = "EVAL 'for i = 1, 2000000 do end return redis.call(\"INCR\", \"n\")' 0";
 
@@ -77,13 +78,30 @@ fn one_kill_ends_all_scripts_of_a_transaction() {
             user.begin(&[other, "INCR n", script, script, "INCR n"]);
             operator.await_script();
             assert!(operator.ask(kill).is_ok(), "{script} after {other}");
-            let replies = user.reply();
-            assert_error(&replies.elements()[2], "killed by user");
-            assert_error(&replies.elements()[3], "was not run");
-            assert_eq!(user.ask("GETDEL n").text(), Some("2"), "{other}");
+            let reply = user.reply();
+            assert_error(&reply, "EXECABORT");
+            assert_error(&reply, "killed by user");
+            assert_eq!(user.ask("GET n"), Value::Null, "{other}");
             assert_eq!(user.ask("GET half"), Value::Null);
         }
     }
+}
+
+#[test]
+fn a_killed_script_undoes_its_transaction_only_if_it_has_written() {
+    let (_service, mut user, mut operator) = start();
+    user.begin(&["INCR n", IDLE, "INCR n"]);
+    operator.await_script();
+    operator.ask("SCRIPT KILL");
+    assert_error(&user.reply().elements()[1], "killed by user");
+    operator.ask("CONFIG RESETSTAT");
+    user.begin(&["HELLO 2", ENDLESS, "DEL n"]);
+    eventually("the script has written", || {
+        operator.ask("INFO commandstats").text().unwrap().contains("cmdstat_incr:")
+    });
+    operator.ask("SCRIPT KILL");
+    assert_error(&user.reply(), "EXECABORT");
+    assert_eq!(user.ask("GET n").text(), Some("2"));
 }
 
 #[test]
@@ -127,7 +145,7 @@ fn a_script_that_runs_too_long_ends_the_later_ones() {
     let (_service, mut user, _) = start();
     user.ask("CONFIG SET busy-reply-threshold 20");
     user.begin(&["HELLO 2", ENDLESS, ENDLESS]);
-    assert_error(&user.reply().elements()[2], "was not run");
+    assert_error(&user.reply(), "no longer than busy-reply-threshold");
 }
 
 #[test]
@@ -135,7 +153,7 @@ fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
     let (_service, mut user, mut operator) = start();
     operator.ask("ACL SETUSER ann on >secret ~* &* +@all");
     user.ask("HIMPORT PREPARE fields name");
-    user.begin(&["HELLO 3 AUTH ann secret", "HIMPORT SET h fields 1", "SUBSCRIBE news", ENDLESS]);
+    user.begin(&["HELLO 3 AUTH ann secret", "HIMPORT SET h fields 1", "SUBSCRIBE news", IDLE]);
     operator.await_script();
     assert_eq!(operator.ask("PUBLISH news early"), Value::Integer(1));
     operator.ask("SCRIPT KILL");

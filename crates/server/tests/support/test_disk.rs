@@ -23,20 +23,18 @@ pub struct TestDisk {
     gate: Arc<Gate>,
 }
 
-/// How many calls of jobs still pass, and the channel on which the next one waits.
+/// The name of some threads, how many of their calls still pass, and the channel on which the next one waits.
 #[derive(Debug, Default)]
-struct Gate(Mutex<Option<(usize, Receiver<()>)>>);
+struct Gate(Mutex<Option<(&'static str, usize, Receiver<()>)>>);
 
 impl Gate {
     fn pass(&self) {
-        if !std::thread::current().name().is_some_and(|name| name.starts_with("aryavarth-job")) {
-            return;
-        }
-        let reached = self.0.lock().take_if(|(calls, _)| {
-            *calls -= 1;
+        let thread = std::thread::current();
+        let reached = self.0.lock().take_if(|(threads, calls, _)| {
+            *calls -= usize::from(thread.name().is_some_and(|name| name.starts_with(*threads)));
             *calls == 0
         });
-        if let Some((_, release)) = reached {
+        if let Some((_, _, release)) = reached {
             let _ = release.recv();
         }
     }
@@ -56,8 +54,17 @@ impl TestDisk {
     /// Calls `begin`, and waits until a job has read a file or the clock `calls` times. The job
     /// continues when the result is dropped.
     pub fn hold_job(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
+        self.hold("aryavarth-job", calls, begin)
+    }
+
+    /// The same for a script on its own thread.
+    pub fn hold_script(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
+        self.hold("aryavarth-lua", calls, begin)
+    }
+
+    fn hold(&self, threads: &'static str, calls: usize, begin: impl FnOnce()) -> Sender<()> {
         let (hold, release) = channel();
-        *self.gate.0.lock() = Some((calls, release));
+        *self.gate.0.lock() = Some((threads, calls, release));
         begin();
         eventually("the command runs as a job", || self.gate.0.lock().is_none());
         hold

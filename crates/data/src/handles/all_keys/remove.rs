@@ -70,7 +70,7 @@ fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
 /// belong to its queue.
 pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -> CommandResult {
     if cx.data().write_queues.are_several() {
-        return Err(CommandError::text(
+        return Err(CommandError::limit(
             "ERR a transaction removes keys of one shard; use FLUSHALL outside of MULTI",
         ));
     }
@@ -110,7 +110,7 @@ fn keys_in_transaction(
     })?;
     charged?;
     if *bytes > MAX_BYTES {
-        return Err(CommandError::text(
+        return Err(CommandError::limit(
             "ERR there are more keys than one transaction can remove; use FLUSHALL outside of MULTI",
         ));
     }

@@ -9,7 +9,7 @@ use aryavarth_connections::session::Session;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
 use aryavarth_data::memory::Held;
 use aryavarth_data::random::random;
-use aryavarth_write_path::{QueueGuard, WatchFlag};
+use aryavarth_write_path::WatchFlag;
 use parking_lot::Mutex;
 
 use crate::server::Server;
@@ -83,7 +83,7 @@ impl Drop for ParkedWatch {
         let Some(server) = self.server.upgrade() else { return };
         // This thread may hold a write queue.
         server.jobs.run_in_background(Box::new(move |server| {
-            server.unwatch(&mut QueueGuard::new(&server.data.write_queues), watch);
+            server.unwatch(watch);
             drop(memory);
         }));
     }

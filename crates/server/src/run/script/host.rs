@@ -1,63 +1,46 @@
 //! Runs the commands of a script.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
-use aryavarth_cluster::{clock, reserved};
+use aryavarth_cluster::reserved;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{
-    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED,
+    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs, OUT_OF_MEMORY, RESERVED,
 };
 use aryavarth_data::handles::access::Source;
+use aryavarth_data::handles::context::Mode;
 use aryavarth_data::write_lock::lock_records;
 use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_topology::Slot;
 use aryavarth_write_path::Note;
 
+use super::{BEFORE_KEYS, Invocation};
+use crate::run::unit::Allowance;
 use crate::run::{Entry, Resolver, ServerContext, denial};
 use crate::scripting::running::Running;
 
-/// How often a script may be checked on a worker, and how long it may run there. Then it moves to a
-/// thread of its own.
+/// How often a script may be checked on a worker. Then it moves to a thread of its own.
 const CHECKS_ON_WORKER: u32 = 1000;
-const TIME_ON_WORKER: Duration = Duration::from_millis(5);
 /// Maximum length of a string or a table of a script on a worker, in bytes. Lua reads a whole string
 /// in one instruction.
 const LONGEST_ON_WORKER: usize = 1 << 20;
 
-/// Where a script runs.
-pub(super) enum Place {
-    /// On a worker, from which it can move.
-    Worker {
-        checks: u32,
-        since: Duration,
-    },
-    OwnThread(Arc<Running>),
-    /// In a transaction that has moved to a thread for scripts.
-    Transaction {
-        running: Arc<Running>,
-        longest: Duration,
-    },
-}
-
 /// What a script may do.
-pub(super) struct Rights {
-    pub is_readonly: bool,
+struct Rights {
+    is_readonly: bool,
     /// Whether it has declared keys, and so belongs to a shard.
-    pub has_keys: bool,
+    has_keys: bool,
     /// The only slot that it may use, in a cluster.
-    pub slot: Option<Slot>,
+    slot: Option<Slot>,
     /// Whether it may store something while the data exceeds `maxmemory`.
-    pub ignores_data_limit: bool,
+    ignores_data_limit: bool,
 }
 
 impl Rights {
-    pub fn new(spec: &Spec, flags: Option<ScriptFlags>, first_key: Option<&[u8]>) -> Rights {
+    fn new(spec: &Spec, flags: Option<ScriptFlags>, first_key: Option<&[u8]>) -> Rights {
         let has = |flag| flags.is_some_and(|flags| flags.contains(flag));
         let is_bound = flags.is_some() && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
         Rights {
@@ -71,14 +54,17 @@ impl Rights {
 
 pub(super) struct ScriptHost<'h, 'c, 's> {
     cx: &'h mut ServerContext<'c, 's>,
-    /// Number of operations in the open batch before those of the script.
-    first: usize,
     rights: Rights,
-    place: Place,
+    /// Whether the client has sent the script in a transaction.
+    mode: Mode,
+    /// `None` on a worker.
+    running: Option<&'h Running>,
+    allowance: Allowance,
+    checks_on_worker: u32,
     resolver: Resolver,
     has_written: bool,
-    /// Whether it has tried to write a locked key. Then it starts again on a thread that can wait.
-    is_locked_out: bool,
+    /// Why the script must end. It runs no further command, even if it catches the error.
+    stop: Option<CommandError>,
     /// Number of notes in the open batch that are charged, or are not those of the script.
     charged_notes: Option<usize>,
     /// The error of the last command. It is counted unless the script fails with it, as that is
@@ -87,45 +73,76 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
 }
 
 impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
+    #[inline]
     pub fn new(
         cx: &'h mut ServerContext<'c, 's>,
-        first: usize,
-        rights: Rights,
-        place: Place,
-        resolver: Resolver,
+        invocation: &Invocation<'_>,
+        running: Option<&'h Running>,
     ) -> ScriptHost<'h, 'c, 's> {
+        let Invocation { program, args, keys, resolver, mode } = *invocation;
+        let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
         ScriptHost {
+            rights: Rights::new(cx.spec, program.flags(), first_key),
             cx,
-            first,
-            rights,
-            place,
+            mode,
+            running,
+            allowance: match mode {
+                Mode::Single => Allowance::SCRIPT,
+                Mode::Transaction => Allowance::SCRIPT_IN_TRANSACTION,
+            },
+            checks_on_worker: 0,
             resolver,
             has_written: false,
-            is_locked_out: false,
+            stop: None,
             charged_notes: None,
             uncounted: None,
         }
     }
 
-    pub fn is_locked_out(&self) -> bool {
-        self.is_locked_out
-    }
-
-    /// Whether one of its commands has needed the disk. The script then runs again.
-    pub fn has_missed(&self) -> bool {
-        self.cx.turn.access.attempt.has_missed()
-    }
-
-    /// Called after the script.
-    pub fn finish(mut self, outcome: &Result<(), RunError>) {
+    /// The result of the script, from that of the interpreter.
+    #[inline]
+    pub fn finish(&mut self, outcome: Result<(), RunError>) -> CommandResult {
         if !matches!(outcome, Err(RunError::Raised { is_counted: true, .. })) {
             self.count_error();
+        }
+        match outcome {
+            Ok(()) if self.stop.is_none() => Ok(()),
+            outcome => Err(self.failure(outcome.err())),
+        }
+    }
+
+    #[cold]
+    fn failure(&mut self, error: Option<RunError>) -> CommandError {
+        match (self.stop.take(), error) {
+            (Some(stop @ (CommandError::Again(_) | CommandError::Retry(_))), _) => stop,
+            // The interpreter has added the line of the script.
+            (Some(stop), Some(RunError::Raised { text, .. }))
+                if text.starts_with(&stop.to_string()) =>
+            {
+                CommandError::Limit(text.into())
+            }
+            (Some(stop), _) => stop,
+            (None, Some(RunError::Raised { text, .. })) => CommandError::new(text),
+            (None, Some(RunError::OutOfMemory(text))) => CommandError::Limit(text.into()),
+            // A string or a table is too long for a worker.
+            (None, Some(RunError::Stopped) | None) => Needs::OtherThread.into(),
         }
     }
 
     fn count_error(&mut self) {
         if let Some(error) = self.uncounted.take() {
-            self.cx.turn.stats.error(&error);
+            self.cx.count_error(&error);
+        }
+    }
+
+    /// Fails if the script was killed.
+    fn check_killed(&mut self) -> CommandResult {
+        let Some(text) = self.running.and_then(Running::killed) else { return Ok(()) };
+        self.cx.turn.unit.note_killed_script();
+        // Redis kills only scripts without writes, and continues their transactions.
+        match self.mode == Mode::Transaction && !self.has_written {
+            true => Err(CommandError::new(text)),
+            false => Err(CommandError::Limit(text.into())),
         }
     }
 
@@ -133,7 +150,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn admit(&mut self, args: Args<'_>) -> Result<Entry, CommandError> {
         let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
         let checked = self.examine(spec, args);
-        if checked.is_err() {
+        if checked.is_err() && self.cx.turn.access.tally.is_new() {
             self.cx.turn.stats.command(spec.id).reject();
         }
         checked.map(|()| (spec, handler))
@@ -182,7 +199,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let count = notes.len();
         let new = notes.get(self.charged_notes.unwrap_or(count)..).unwrap_or_default();
         let bytes = new.iter().map(Note::size).sum();
-        if !self.cx.turn.held_back.take(bytes) {
+        if !self.cx.turn.unit.memory().take(bytes) {
             return Err(NO_MEMORY);
         }
         self.charged_notes = Some(count);
@@ -199,28 +216,18 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let Err(denial) = denial::check(&server.acl, session, spec, args) else {
             return Ok(());
         };
-        let denied =
-            denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua).to_string();
+        let denied = denial.message(session.login.last_seen(), spec);
+        if self.cx.turn.access.tally.is_new() {
+            denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
+        }
         let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
         Err(CommandError::because(format!("ACL failure in script: {why}")))
-    }
-
-    /// Whether the script began on a leader that has a successor now. It cannot commit then.
-    fn is_deposed(&self) -> bool {
-        let (Source::Leader(term), Some(cluster)) =
-            (self.cx.turn.access.source, &self.cx.server().cluster)
-        else {
-            return false;
-        };
-        cluster.shards.of(self.cx.call.queue_id.shard()).has_lost(term)
     }
 
     /// Whether a command may write a locked key.
     fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
         // A search waits for the lock of its index.
-        if matches!(self.place, Place::Worker { .. })
-            && spec.categories.contains(Categories::SEARCH)
-        {
+        if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
             return true;
         }
         let locks = self.cx.queue().locks();
@@ -255,16 +262,20 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
+        if self.meets_lock(spec, args) {
+            return Err(Needs::OtherThread.into());
+        }
         let is_write = spec.flags.contains(Flags::WRITE);
         self.has_written |= is_write;
-        if let Place::OwnThread(running) = &self.place
+        if let Some(running) = self.running
             && is_write
+            && self.mode == Mode::Single
         {
             running.note_write();
         }
-        let (first_own, queue_id) = (self.first, self.cx.call.queue_id);
+        let queue_id = self.cx.call.queue_id;
         let cx = &mut *self.cx;
-        let is_on_own_thread = matches!(self.place, Place::OwnThread(_));
+        let is_on_own_thread = !cx.turn.unit.is_on_worker();
         if is_on_own_thread && cx.turn.access.source == Source::Follower {
             cx.turn.access.records_lock =
                 Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
@@ -276,7 +287,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
                 cx.session.sender = Sender::ForwardingNode;
             }
             cx.turn.runs_script = true;
-            let result = cx.run_part((spec, handler), first_own, args, reply);
+            let result = cx.run_part((spec, handler), args, reply);
             cx.turn.runs_script = false;
             cx.session.sender = sender;
             if is_on_own_thread {
@@ -289,22 +300,20 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
 impl Host for ScriptHost<'_, '_, '_> {
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
-        if self.has_missed() {
-            return reply.error("ERR A record is not in memory");
+        if let Some(stop) = &self.stop {
+            return reply.error(&stop.to_string());
         }
         self.count_error();
         let (args, start) = (words.args(), reply.buffer().len());
-        let admitted = self.admit(args);
-        self.is_locked_out |= admitted.as_ref().is_ok_and(|(spec, _)| self.meets_lock(spec, args));
-        if self.is_locked_out {
-            return reply.error("ERR The key is locked");
-        }
-        let result = admitted.and_then(|entry| self.perform(entry, args, reply));
+        let result = self.admit(args).and_then(|entry| self.perform(entry, args, reply));
         if let Err(error) = result {
             let text = error.to_string();
             reply.buffer().truncate(start);
             reply.error(&text);
-            self.uncounted = Some(text);
+            match error.undoes_unit() {
+                true => self.stop = Some(error),
+                false => self.uncounted = Some(text),
+            }
         }
     }
 
@@ -315,6 +324,9 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
+        if self.stop.is_some() || !self.cx.turn.access.tally.is_new() {
+            return;
+        }
         match level {
             LogLevel::Debug | LogLevel::Verbose => tracing::debug!(text = message, "script"),
             LogLevel::Notice => tracing::info!(text = message, "script"),
@@ -323,48 +335,24 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn check(&mut self) -> Verdict {
-        let is_over = match &mut self.place {
-            Place::Worker { checks, .. } => {
-                *checks += 1;
-                *checks > CHECKS_ON_WORKER
-            }
-            Place::OwnThread(_) => {
-                // Otherwise the store could free no space until the script ends.
-                self.cx.turn.access.reader.interrupted(|| ());
-                false
-            }
-            Place::Transaction { .. } => false,
-        };
-        if is_over || self.is_locked_out || self.has_missed() {
-            Verdict::Stop
-        } else {
-            self.check_time()
+        self.checks_on_worker += u32::from(self.cx.turn.unit.is_on_worker());
+        if self.checks_on_worker > CHECKS_ON_WORKER {
+            self.stop.get_or_insert(Needs::OtherThread.into());
         }
+        self.check_time()
     }
 
     fn check_time(&mut self) -> Verdict {
-        let took = |since: Duration| clock::monotonic().saturating_sub(since);
-        // Nothing is written before the end, so a shutdown or a handover need not wait for it.
-        let must_end = |running: &Running| {
-            running.is_killed()
-                || self.cx.turn.server.data.shutdown.is_closing()
-                || self.is_deposed()
-        };
-        let is_over = match &self.place {
-            Place::Worker { since, .. } => took(*since) > TIME_ON_WORKER,
-            Place::OwnThread(running) => must_end(running),
-            Place::Transaction { running, longest } => {
-                must_end(running) || took(running.since) > *longest
-            }
-        };
-        if is_over { Verdict::Stop } else { Verdict::Continue }
+        if self.stop.is_none() {
+            let checked =
+                self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance));
+            self.stop = checked.err();
+        }
+        if self.stop.is_some() { Verdict::Stop } else { Verdict::Continue }
     }
 
     fn longest_block(&self) -> usize {
-        match self.place {
-            Place::Worker { .. } => LONGEST_ON_WORKER,
-            Place::Transaction { .. } | Place::OwnThread(_) => usize::MAX,
-        }
+        if self.cx.turn.unit.is_on_worker() { LONGEST_ON_WORKER } else { usize::MAX }
     }
 
     fn random(&self) -> &Random {
@@ -379,7 +367,9 @@ const NOT_ALLOWED: CommandError =
     CommandError::text("ERR This Redis command is not allowed from script");
 const READ_ONLY: CommandError =
     CommandError::text("ERR Write commands are not allowed from read-only scripts.");
+/// Redis Cluster keeps the earlier writes, but it accepts all keys of a node.
 const NOT_LOCAL: CommandError =
-    CommandError::text("ERR Script attempted to access a non local key in a cluster node");
+    CommandError::limit("ERR Script attempted to access a non local key in a cluster node");
+/// It undoes the script, too: the outcome must not depend on which slots share a shard.
 const OTHER_SLOT: CommandError =
-    CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
+    CommandError::limit("ERR Script attempted to access keys that do not hash to the same slot");

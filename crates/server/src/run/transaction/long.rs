@@ -11,22 +11,19 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_connections::clients::Publication;
 use aryavarth_connections::session::Transaction;
 use aryavarth_connections::session::loan::Loan;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
-use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::Reply;
-use aryavarth_write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
+use aryavarth_write_path::{Locked, QueueIds, WatchFlag};
 
 use super::are_unchanged;
-use crate::run::detached::{Detached, publish_after_commit};
-use crate::run::script::ENDING;
+use crate::run::detached::Detached;
 use crate::run::{Resolver, ServerContext};
-use crate::scripting::running::Allowance;
 use crate::server::Server;
 
 struct LongTransaction {
@@ -71,13 +68,12 @@ impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         let queue_ids = QueueIds::only(self.detached.queue_id);
         let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock());
-        let done = lock.and_then(|_lock| self.perform(server, reply));
-        server.unwatch(&mut QueueGuard::new(&server.data.write_queues), self.watched);
+        let done = lock.and_then(|lock| self.perform(server, lock, reply));
+        server.unwatch(self.watched);
         if let Some(mut session) = self.loan.end() {
             server.leave(&mut session);
         }
-        let (batch, messages) = done?;
-        publish_after_commit(server, batch, messages)
+        done
     }
 
     /// The keys of the commands, and the watched ones.
@@ -86,43 +82,35 @@ impl LongTransaction {
     }
 
     fn keys_to_lock(&self) -> Locked {
-        if self.transaction.has_script() {
-            return Locked::AllForScript;
-        }
-        let uses_any = |spec: &Spec| spec.may_use_undeclared_keys() || spec.is_about_all_keys;
+        let uses_any = |spec: &Spec| {
+            spec.is_script() || spec.may_use_undeclared_keys() || spec.is_about_all_keys
+        };
         match self.transaction.commands().any(|(spec, _)| uses_any(spec)) {
             true => Locked::All,
             false => Locked::keys(self.keys()),
         }
     }
 
-    /// Runs the commands, and proposes their effects. Returns the batch, and the messages to publish
-    /// once it is committed.
+    /// Runs the commands, and commits them.
     fn perform(
         &self,
         server: &Arc<Server>,
+        lock: WriteLock<'_>,
         reply: &mut Reply<'_>,
-    ) -> Result<(Option<BatchId>, Vec<Publication>), CommandError> {
+    ) -> CommandResult {
         let (watched, flag) = &self.watched;
         if !are_unchanged(&server.data.write_queues, watched, flag, server.data.store.now()) {
             reply.null_array();
-            return Ok((None, Vec::new()));
+            return Ok(());
         }
         super::check_log(
             &server.data.write_queues.of(self.detached.queue_id).lock(),
             &self.transaction,
         )?;
         let session = &mut self.loan.session();
-        let (outcome, mut effects) =
-            self.detached.run_in(server, session, Mode::Transaction, |cx| {
-                super::run_all(cx, &self.transaction, self.resolver, reply)?;
-                let is_cut_short =
-                    cx.turn.allowance == Allowance::Spent && server.data.shutdown.is_closing();
-                if is_cut_short { Err(ENDING) } else { Ok(()) }
-            });
-        outcome?;
-        let messages = std::mem::take(&mut effects.messages);
-        let batch = self.detached.propose(&server.data, &self.keys(), effects)?;
-        Ok((batch, messages))
+        let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
+            super::run_all(cx, &self.transaction, self.resolver, reply)
+        });
+        result.and_then(|()| self.detached.commit(server, lock, &self.keys(), finished))
     }
 }

@@ -50,7 +50,8 @@ pub(super) fn start(
             cx.turn.may_change_role = true;
             run_all(cx, &transaction, resolver, reply)
         };
-        detached.run(server, Mode::Transaction, run).0
+        let (result, finished) = detached.run(server, Mode::Transaction, run);
+        result.map(|()| finished.commit_without_keys(server))
     })
 }
 

@@ -1,0 +1,120 @@
+//! The first stage: whether a client may send a request now.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_data::error::{
+    CommandError, CommandResult, IN_TRANSACTION, LOADING, NO_REPLICAS, OUT_OF_MEMORY,
+};
+use aryavarth_data::eviction::limit::Storing;
+use aryavarth_resp::{Args, Reply};
+
+use super::evaluate::{Halt, Wait};
+use super::obstacle::Obstacle;
+use crate::command::{Registered, pubsub};
+use crate::run::Turn;
+
+impl Turn<'_> {
+    /// The order of the checks decides which error a client gets.
+    #[inline(always)]
+    pub(super) fn admit(
+        &self,
+        session: &mut Session,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<(), Halt> {
+        let server = self.server;
+        if let Some(until) = self.paused(session, spec) {
+            return Err(Wait::Pause(until).into());
+        }
+        self.permit(session, spec, args)?;
+        if matches!(spec.special, Special::Auth | Special::Hello)
+            && let Some(until) = self.delay_login(session, spec, args)
+        {
+            return Err(Wait::Until(until).into());
+        }
+        if server.loading.is_active() && !runs_while_loading(spec) && !session.sender.is_trusted() {
+            return Err(LOADING.into());
+        }
+        if spec.flags.contains(Flags::WRITE) {
+            server.check_writable(session.sender)?;
+            if server.lacks_replicas() && !session.sender.is_trusted() {
+                return Err(NO_REPLICAS.into());
+            }
+        }
+        if spec.flags.contains(Flags::PUBSUB) && server.notifier.is_congested() {
+            return Err(Obstacle::Messages.into());
+        }
+        if session.receiver.is_some()
+            && let Some(error) = pubsub::refusal(session, spec)
+        {
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    /// Applies `maxmemory`.
+    #[inline(always)]
+    pub(super) fn admit_to_memory(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
+        let data = &self.server.data;
+        if data.limit.storing() == Storing::Allowed || !takes_memory(session, spec) {
+            return Ok(());
+        }
+        match data.limit.verdict(data, self.read_at) {
+            Storing::Waiting => Err(Obstacle::Eviction { arrived: self.read_at }.into()),
+            Storing::Refused if !spec.runs_script() => Err(OUT_OF_MEMORY.into()),
+            Storing::Refused | Storing::Allowed => Ok(()),
+        }
+    }
+
+    /// Queues a command for `EXEC`.
+    pub(super) fn admit_to_transaction(
+        &self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> CommandResult {
+        let limit = self.server.config.hot().max_queued_commands();
+        let Some(transaction) = &mut session.transaction else { return Ok(()) };
+        if spec.flags.contains(Flags::NO_MULTI) {
+            return Err(IN_TRANSACTION);
+        }
+        if limit != 0 && transaction.commands().len() >= limit && !session.sender.is_trusted() {
+            return Err(CommandError::new(format!(
+                "ERR a transaction has at most {limit} commands (max-multi-commands)"
+            )));
+        }
+        transaction.push(spec, args);
+        let queued = transaction.commands().len() as i64;
+        session.client.queued.store(queued, Ordering::Relaxed);
+        if session.replies == ReplyMode::On {
+            let start = output.end();
+            Reply::new(output.buffer(), session.protocol).simple("QUEUED");
+            output.replied(start, None);
+        }
+        Ok(())
+    }
+}
+
+/// Whether clients may send a command while a snapshot is loaded. Operators can still manage a cluster.
+#[cold]
+fn runs_while_loading(spec: &Registered) -> bool {
+    let is_about_keys = spec.is_about_all_keys || spec.may_write();
+    spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
+}
+
+/// Whether a command waits or is refused while the data exceeds `maxmemory`. As in Redis, `MULTI` queues
+/// nothing then. Scripts only wait: their commands are checked one by one.
+#[cold]
+fn takes_memory(session: &Session, spec: &Registered) -> bool {
+    match &session.transaction {
+        _ if session.sender.is_trusted() => false,
+        Some(queued) if spec.special == Special::Exec => queued.has(Flags::DENYOOM),
+        Some(_) if !spec.runs_in_multi => true,
+        _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
+    }
+}

@@ -1,0 +1,161 @@
+//! The fourth stage: runs a request as a [unit](crate::run::unit), and decides whether its result stands.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_acl::spec::Special;
+use aryavarth_cluster::clock;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::waiting::NeededLeadership;
+use aryavarth_connections::stats::{Kind, Outcome};
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, LOST, Needs};
+use aryavarth_data::handles::access::Source;
+use aryavarth_data::handles::context::{Mode, Visibility};
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_write_path::BatchId;
+
+use super::confirm::Confirmed;
+use super::evaluate::{Halt, Wait};
+use super::lock::Place;
+use super::route::RoutedRequest;
+use crate::command::Registered;
+use crate::run::{After, ServerContext, Turn, timing};
+
+/// A request that has run on its worker for the last time.
+pub(super) struct Ran {
+    pub place: Place,
+    /// Where its reply begins in the output.
+    pub start: usize,
+    /// The batch that must be committed before the reply is sent.
+    pub depends: Option<BatchId>,
+    pub after: After,
+    pub outcome: Outcome,
+    pub kind: Option<Kind>,
+    /// Whether it is a transaction with a script.
+    pub has_script: bool,
+}
+
+impl Turn<'_> {
+    /// Runs a request, and writes its result or its error to `output`.
+    #[inline(always)]
+    pub(super) fn run(
+        &mut self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+        place: Place,
+    ) -> Result<Ran, Halt> {
+        let data = self.access.data;
+        let start = output.end();
+        let protocol = session.protocol;
+        let sender = session.sender;
+        let kind = timing::kind_of(session, spec);
+        let has_script = spec.special == Special::Exec
+            && session.transaction.as_ref().is_some_and(|transaction| transaction.has_script());
+        // A forwarded request may follow a write of the same client that is not committed here yet.
+        let visibility = match place.is_writer || output.is_held() || sender != Sender::Client {
+            true => Visibility::Uncommitted,
+            false => Visibility::Committed,
+        };
+        self.begin_run(session, spec, place);
+        let how = (Mode::Single, visibility);
+        let mut context = ServerContext::new(self, session, spec.entry(), place.queue_id, how);
+        let most = start.saturating_add(data.longest_reply(sender));
+        let mut reply = data.reply(output.buffer(), protocol, sender).up_to(most);
+        let mut result = context.run(args, &mut reply);
+        let is_cut = reply.is_cut();
+        data.memory.hand_over(&reply);
+        let depends = context.call.depends;
+        let after = context.after;
+        self.end_run(session, place);
+        if let Err(CommandError::Again(needs)) = result {
+            self.discard_run(session, output, start);
+            return Err(provide(needs, session).into());
+        }
+        if is_cut && result.is_ok() {
+            output.truncate(start);
+            result = session.end_with_long_reply();
+        }
+        if place.needed != NeededLeadership::None {
+            match RoutedRequest::new(self, session, spec, args).confirm_run(place, depends, &after)
+            {
+                Confirmed::Yes => {}
+                Confirmed::Later(wait) => {
+                    self.discard_run(session, output, start);
+                    return Err(wait.into());
+                }
+                Confirmed::No => {
+                    self.unit.discard();
+                    result = Err(LOST);
+                }
+            }
+        }
+        let outcome = Outcome::from(&result);
+        if let Err(error) = result {
+            output.truncate(start);
+            self.write_error(output, protocol, &error);
+        }
+        Ok(Ran { place, start, depends, after, outcome, kind, has_script })
+    }
+
+    #[inline(always)]
+    fn begin_run(&mut self, session: &Session, spec: &Registered, place: Place) {
+        if let NeededLeadership::Of(leading) = place.needed {
+            self.access.source = Source::Leader(leading.term);
+        }
+        self.serve_waiters();
+        // Both after the lock of the queue: other writes, or `SWAPDB`, may have run while this
+        // command waited for it.
+        self.access.reader.refresh_time();
+        self.access.select(session.database);
+        self.access.tally = session.waiting.tally;
+        session.client.last_command.store(spec.id.index() + 1, Ordering::Relaxed);
+        if place.is_attempt {
+            self.access.attempt.begin();
+        }
+    }
+
+    #[inline(always)]
+    fn end_run(&mut self, session: &mut Session, place: Place) {
+        if place.is_attempt {
+            if !self.access.attempt.has_missed() {
+                self.cold_reads.found();
+            }
+            self.access.end_attempt();
+        }
+        session.uses_elements |= std::mem::take(&mut self.access.has_found_collection);
+    }
+
+    /// Drops the reply and the effects of a request that runs again. Its writes are undone already.
+    #[cold]
+    fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
+        output.truncate(start);
+        self.unit.discard();
+        session.waiting.tally = self.access.tally.for_next_run();
+    }
+
+    #[cold]
+    fn write_error(&self, output: &mut Output, protocol: Protocol, error: &CommandError) {
+        if error.may_retry() {
+            output.note_retry();
+        }
+        let text = error.to_string();
+        self.stats.error(&text);
+        Reply::new(output.buffer(), protocol).error(&text);
+    }
+}
+
+/// Prepares the next run of a request. Returns what it waits for.
+#[cold]
+fn provide(needs: Needs, session: &mut Session) -> Wait {
+    match needs {
+        Needs::Records => return Wait::Disk,
+        // A request without further attempts leaves its worker, if it can.
+        Needs::BlockingReads | Needs::OtherThread => session.waiting.end_attempts(),
+        Needs::RecordsLock => session.waiting.reads_elements = true,
+        Needs::NextTurn => {}
+    }
+    Wait::Until(clock::monotonic())
+}

@@ -1,0 +1,50 @@
+//! What keeps a request from running on this node, and what wakes its worker.
+//!
+//! The worker asks [`Obstacle::is_gone`] before it sleeps, and the thread that ends an obstacle wakes the
+//! workers afterwards. So no wake-up is lost, and no timer is needed.
+
+use std::time::Duration;
+
+use aryavarth_connections::net::WorkerHandle;
+use aryavarth_data::Data;
+use aryavarth_data::eviction::limit::Storing;
+use aryavarth_write_path::{BatchNumber, QueueId};
+
+use crate::server::Server;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Another thread has locked its keys, or blocked commands on them come first. Both announce their
+    /// progress. `changes` is the number of announcements, read while the queue was locked.
+    Lock { changes: u64 },
+    /// The queue has too many uncommitted writes. The log wakes the worker when another batch completes.
+    /// Without a majority none may complete; the worker's next tick then finds the lease expired.
+    FullQueue { queue_id: QueueId, completed: BatchNumber, has_lease: bool },
+    /// Too many messages wait for their delivery. The delivery that ends this wakes the workers.
+    Messages,
+    /// The data exceeds `maxmemory`. The eviction wakes the workers when it has succeeded or failed.
+    Eviction { arrived: Duration },
+}
+
+impl Obstacle {
+    #[cold]
+    pub(super) fn full_queue(data: &Data, queue_id: QueueId) -> Obstacle {
+        let completed = data.write_queues.of(queue_id).outcomes().completed();
+        let lease = data.cluster.as_ref().and_then(|it| it.shards.of(queue_id.shard()).lease());
+        Obstacle::FullQueue { queue_id, completed, has_lease: lease.is_some() }
+    }
+
+    /// Whether the request should try again. If not, `worker` is woken when that changes.
+    pub(crate) fn is_gone(self, server: &Server, worker: &WorkerHandle) -> bool {
+        let data = &server.data;
+        match self {
+            Obstacle::Lock { changes } => data.lock_changes() != changes,
+            Obstacle::FullQueue { queue_id, .. } => {
+                worker.wake_on_completion();
+                Obstacle::full_queue(data, queue_id) != self
+            }
+            Obstacle::Messages => !server.notifier.is_congested(),
+            Obstacle::Eviction { arrived } => data.limit.verdict(data, arrived) != Storing::Waiting,
+        }
+    }
+}

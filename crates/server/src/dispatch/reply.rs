@@ -1,0 +1,105 @@
+//! The last stage: commits the unit, holds its reply until the log has its batch, and starts what the
+//! connection waits for.
+
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::stats::{Kind, Outcome};
+use aryavarth_resp::Args;
+use aryavarth_write_path::BatchId;
+
+use super::confirm::still_leading;
+use super::evaluate::{Flow, Wait};
+use super::execute::Ran;
+use crate::command::Registered;
+use crate::run::{After, Turn};
+
+impl Turn<'_> {
+    #[inline(always)]
+    pub(super) fn reply(
+        &mut self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+        ran: Ran,
+    ) -> Flow {
+        let Ran { start, depends, outcome, kind, .. } = ran;
+        if session.replies != ReplyMode::On && !spec.subscribes {
+            output.truncate(start);
+        }
+        self.hold_reply(output, start, depends);
+        self.unit.commit(self.server, output, depends);
+        match &ran.after {
+            After::Job(_) => {}
+            After::Keys(_) if outcome != Outcome::Failed => {
+                self.note_waiting(spec, outcome);
+            }
+            _ if depends.is_some() && kind == Some(Kind::Write) => {
+                self.note_write(output, spec, args, outcome);
+            }
+            _ => self.note(session, spec, args, outcome),
+        }
+        if matches!(ran.after, After::Nothing)
+            && let Some(request) = self.awaited(session, kind)
+        {
+            output.note_wait(request);
+        }
+        self.serve_waiters();
+        if self.access.propose_if_large() {
+            self.unit.memory().end();
+        }
+        self.continue_after(session, spec, args, ran)
+    }
+
+    /// Holds the reply from `start` on until the batch on which it depends has completed.
+    fn hold_reply(&self, output: &mut Output, start: usize, depends: Option<BatchId>) {
+        if let Some(batch) = depends {
+            self.touched.add(batch.queue_id);
+        }
+        if output.end() > start {
+            output.replied(start, depends);
+        } else if let Some(batch) = depends {
+            output.depends_silently(batch);
+        }
+    }
+
+    /// Starts what a request has left for later.
+    #[inline(always)]
+    fn continue_after(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Registered,
+        args: Args<'_>,
+        Ran { place, after, outcome, kind, has_script, .. }: Ran,
+    ) -> Flow {
+        match after {
+            After::Nothing => Flow::Next,
+            After::Until(moment) => Flow::Blocked(Wait::Until(moment)),
+            // The client got an error.
+            After::Keys(_) if outcome == Outcome::Failed => Flow::Next,
+            After::Keys(awaited) => {
+                let until =
+                    self.begin_key_wait(session, args, (place.queue_id, place.needed), *awaited);
+                Flow::Blocked(Wait::Keys(until))
+            }
+            After::Task => Flow::Blocked(Wait::Job),
+            After::Job(job) => {
+                let server = self.server;
+                let unfinished = self.unfinished(session, spec, args, outcome, kind);
+                let job = match has_script || kind == Some(Kind::Write) {
+                    true => server.jobs.writer(job),
+                    false => still_leading(place.needed, job),
+                };
+                if spec.is_script() || has_script {
+                    server.jobs.run_script(server, self.worker, session, job, unfinished);
+                } else if spec.categories.contains(Categories::SEARCH) {
+                    server.jobs.run_search(server, self.worker, session, job, unfinished);
+                } else {
+                    server.jobs.run(self.worker, session, job, unfinished);
+                }
+                Flow::Blocked(Wait::Job)
+            }
+        }
+    }
+}

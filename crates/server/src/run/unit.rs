@@ -1,0 +1,179 @@
+//! The unit of execution: a command, a transaction or a script. It runs, and then commits or is undone.
+//!
+//! ```text
+//!  run ─┬─ a result, or an error that Redis has too ─▶ commit: one batch, then the other effects
+//!       ├─ CommandError::Again(needs) ───────────────▶ undone; runs again with what it needs
+//!       └─ CommandError::Limit, or a fault ──────────▶ undone; the client gets the error
+//! ```
+//!
+//! The same code runs a unit on any thread. On a worker, its writes go to the open batch of the locked
+//! queue, and [`Unit::commit`] ends it. On another thread they go to a private queue, and
+//! [`Detached::commit`](super::detached::Detached::commit) ends it.
+//!
+//! # Invariants
+//! - An undone unit leaves no write, message, keyspace event or triggered watch. Changes of its
+//!   connection or of the server stay, so a unit with such commands never runs again.
+//! - A command checks its limits before it writes. So only a script or a transaction needs
+//!   [`atomically`](ServerContext::atomically).
+//! - Statistics and logs show work while it is done, but [only once](aryavarth_data::handles::tally).
+
+mod time;
+
+use std::sync::Arc;
+
+use aryavarth_connections::clients::Publication;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::notify::Notifier;
+use aryavarth_data::error::{CommandError, CommandResult, Needs};
+use aryavarth_data::memory::Charge;
+use aryavarth_resp::Reply;
+use aryavarth_write_path::BatchId;
+
+pub(super) use self::time::Allowance;
+use self::time::OwnThread;
+use crate::run::ServerContext;
+use crate::server::Server;
+
+/// Bytes of lines for `MONITOR` above which they are sent before the commit. A script may be endless.
+const MAX_HELD_LINES: usize = 1 << 20;
+
+/// What others see of a unit besides its writes.
+pub(crate) enum Effect {
+    /// A message of `PUBLISH` or `SPUBLISH`.
+    Message(Publication),
+    MonitorLine(Publication),
+}
+
+impl Effect {
+    /// Called after the commit.
+    pub(super) fn release(self, server: &Arc<Server>) {
+        match self {
+            Effect::Message(message) => server.publish(message),
+            Effect::MonitorLine(line) => server.notifier.send(line),
+        }
+    }
+}
+
+/// The pending effects, the memory and the time of the current request.
+pub(crate) struct Unit<'s> {
+    effects: Vec<Effect>,
+    /// Bytes of lines for `MONITOR` since the first effect.
+    line_bytes: usize,
+    memory: Charge<'s>,
+    /// `None` on a worker.
+    thread: Option<Box<OwnThread>>,
+}
+
+impl<'s> Unit<'s> {
+    #[inline]
+    pub(super) fn on_worker(memory: Charge<'s>) -> Unit<'s> {
+        Unit { effects: Vec::new(), line_bytes: 0, memory, thread: None }
+    }
+
+    pub(super) fn on_own_thread(memory: Charge<'s>) -> Unit<'s> {
+        Unit { thread: Some(Box::new(OwnThread::begin())), ..Unit::on_worker(memory) }
+    }
+
+    #[inline]
+    pub(super) fn is_on_worker(&self) -> bool {
+        self.thread.is_none()
+    }
+
+    /// Memory that outlives a command: writes and messages until their proposal, new subscriptions.
+    #[inline]
+    pub fn memory(&mut self) -> &mut Charge<'s> {
+        &mut self.memory
+    }
+
+    /// Keeps an effect until the commit.
+    pub fn defer(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Keeps a line for `MONITOR` until the commit, unless the unit has too many.
+    pub(super) fn show(&mut self, notifier: &Notifier, line: Publication) {
+        if self.line_bytes > MAX_HELD_LINES {
+            return notifier.send(line);
+        }
+        self.line_bytes += size_of::<Effect>() + line.size();
+        self.defer(Effect::MonitorLine(line));
+        if self.line_bytes > MAX_HELD_LINES {
+            for effect in &mut self.effects {
+                // An empty line keeps the place, because an undo counts the effects.
+                if let Effect::MonitorLine(line) = effect {
+                    notifier.send(std::mem::take(line));
+                }
+            }
+        }
+    }
+
+    /// Ends a unit on a worker. Its messages wait for the batch of its reply, which is the last in `output`.
+    #[inline]
+    pub fn commit(&mut self, server: &Arc<Server>, output: &mut Output, batch: Option<BatchId>) {
+        if !self.effects.is_empty() {
+            self.release_effects(server, output, batch);
+        }
+    }
+
+    #[inline(never)]
+    fn release_effects(
+        &mut self,
+        server: &Arc<Server>,
+        output: &mut Output,
+        batch: Option<BatchId>,
+    ) {
+        self.line_bytes = 0;
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Message(message) => {
+                    // The output counts the message from now on.
+                    self.memory.end();
+                    output.publish(message, batch.is_some());
+                }
+                other => other.release(server),
+            }
+        }
+    }
+
+    /// Ends a unit that has no writes, and drops its other effects.
+    pub fn discard(&mut self) {
+        self.take_effects();
+    }
+
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        self.line_bytes = 0;
+        std::mem::take(&mut self.effects)
+    }
+}
+
+impl ServerContext<'_, '_> {
+    /// Runs the commands of a script or a transaction. If `work` misses a record or ends with an error
+    /// that [undoes](CommandError::undoes_unit) it, discards their writes, effects and replies.
+    #[inline]
+    pub(super) fn atomically(
+        &mut self,
+        reply: &mut Reply<'_>,
+        work: impl FnOnce(&mut Self, &mut Reply<'_>) -> CommandResult,
+    ) -> CommandResult {
+        // The queue stays locked from here on, so no other write comes between.
+        let savepoint = self.queue().savepoint();
+        let replied = reply.buffer().len();
+        let effects = self.turn.unit.effects.len();
+        let database = self.session.database;
+        let depends = self.call.depends;
+        // The commands must not replace earlier writes of the batch: that could not be undone.
+        self.call.first_own = savepoint.operations;
+        let mut result = work(self, reply);
+        if self.turn.access.attempt.has_missed() {
+            result = Err(Needs::Records.into());
+        }
+        if result.as_ref().is_err_and(CommandError::undoes_unit) {
+            self.queue().roll_back(savepoint);
+            reply.buffer().truncate(replied);
+            self.turn.unit.effects.truncate(effects);
+            self.session.select(database);
+            self.call.depends = depends;
+        }
+        result
+    }
+}
