@@ -44,6 +44,8 @@ pub(crate) struct ElectionTimer {
     pub leader_lease: Duration,
     /// To which leader, and until when.
     promise: Option<(NodeId, Time)>,
+    /// Until then, a promise from before the start may still bind this node to an unknown leader.
+    bound_until: Time,
     pub campaign_at: Time,
     /// The terms that this node has begun since it last knew a leader. Each lengthens the timeout, so
     /// that an election ends even if votes take longer than one timeout.
@@ -64,6 +66,7 @@ impl ElectionTimer {
             timeouts,
             leader_lease,
             promise: None,
+            bound_until: Time::default(),
             campaign_at,
             attempts: 0,
             random,
@@ -74,6 +77,7 @@ impl ElectionTimer {
     pub fn promise(&mut self, leader: NodeId, members: &Membership, now: Time) {
         let until = now + self.lease();
         (self.promise, self.attempts) = (Some((leader, until)), 0);
+        self.bound_until = Time::default();
         let in_turn = self.timeouts.turn.map(|turn| {
             let is_earlier = |voter: &NodeId| *voter != leader && *voter < self.node;
             turn * (1 + members.voters().filter(is_earlier).count() as u32)
@@ -81,7 +85,17 @@ impl ElectionTimer {
         self.campaign_at = until + in_turn.unwrap_or_else(|| self.timeout());
     }
 
-    fn lease(&self) -> Duration {
+    /// Assumes a promise to an unknown leader. Returns its end.
+    pub fn bind(&mut self, now: Time) -> Time {
+        self.bound_until = now + self.lease();
+        self.bound_until
+    }
+
+    pub fn is_bound(&self, now: Time) -> bool {
+        now < self.bound_until
+    }
+
+    pub fn lease(&self) -> Duration {
         self.timeouts.lease.max(self.leader_lease)
     }
 

@@ -86,11 +86,19 @@ impl<D: Clone> Raft<D> {
         };
         raft.library.learn_commit(committed);
         raft.advance();
-        match raft.leader().filter(|_| !planted!(PromiseForgotten)) {
-            // The last promise is not on the disk, so a full one is assumed.
+        // The last promise is not on the disk, so a full one is assumed.
+        match raft.leader() {
+            Some(_) if planted!(PromiseForgotten) => raft.timer.postpone(now),
             Some(leader) => raft.promise(leader),
             None if raft.members().is_only_voter(node) => raft.begin_election(Ballot::PreVote),
-            None => raft.timer.postpone(now),
+            // A promise needs a durable term, so a new replica has given none.
+            None if vote == Vote::default() || planted!(PromiseEndsWithTerm) => {
+                raft.timer.postpone(now)
+            }
+            None => {
+                let until = raft.timer.bind(now);
+                raft.timer.postpone(if raft.has_resigned() { now } else { until });
+            }
         }
         raft
     }
@@ -151,7 +159,10 @@ impl<D: Clone> Raft<D> {
 
     /// Starts an election, unless this node leads or has a leader.
     pub fn campaign(&mut self) {
-        let is_led = self.leading.is_some() || self.timer.promised_to(self.now).is_some();
+        // A candidate votes for itself. The last leader may: no older lease has outlived its election.
+        let is_bound = self.timer.is_bound(self.now) && !self.has_resigned();
+        let is_led =
+            self.leading.is_some() || self.timer.promised_to(self.now).is_some() || is_bound;
         // While its vote waits for a slow disk, an election is running already.
         if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
             self.timer.postpone(self.now);

@@ -96,7 +96,9 @@ impl<D: Clone> Raft<D> {
     /// the leader itself: it campaigns only after ending its lease.
     fn is_bound_against(&self, candidate: NodeId) -> bool {
         let promised_to = self.timer.promised_to(self.now).filter(|_| !planted!(PromiseBroken));
-        self.leading.is_some() || promised_to.is_some_and(|leader| leader != candidate)
+        self.leading.is_some()
+            || self.timer.is_bound(self.now)
+            || promised_to.is_some_and(|leader| leader != candidate)
     }
 
     /// A reported commit position, if this node can move its own there.

@@ -15,10 +15,12 @@ const LEASE: Duration = Duration::from_millis(100);
 
 /// Node 1 of three. Its log has the committed entries up to 1.5, and none of them is purged.
 fn member() -> Raft<()> {
-    restarted(Choice::Open)
+    let mut raft = restarted(Choice::Open);
+    raft.set_time(Time(LEASE));
+    raft
 }
 
-/// The same, with this choice in term 1.
+/// The same right after its start, with this choice in term 1.
 fn restarted(choice: Choice) -> Raft<()> {
     let voters = [1, 2, 3].map(|node| (NodeId(node), String::new()));
     let members = Arc::new(Membership::of_voters(&voters).unwrap());
@@ -48,7 +50,7 @@ fn accept_all(raft: &mut Raft<()>) {
 
 /// The leader of term 2, before any follower has answered it.
 fn leader() -> Raft<()> {
-    let mut raft = member();
+    let mut raft = restarted(Choice::Leader(NodeId(1)));
     raft.campaign();
     accept_all(&mut raft);
     accept_all(&mut raft);
@@ -89,6 +91,27 @@ fn a_restarted_follower_keeps_its_promise() {
     assert_eq!(ask(3, LEASE / 2), Response::Refused);
     assert_eq!(ask(2, LEASE / 2), Response::Accepted, "the leader itself may campaign again");
     assert_eq!(ask(3, LEASE), Response::Accepted);
+}
+
+/// The answer to a candidate for term 2 with the same log.
+fn ask(raft: &mut Raft<()>, candidate: u64, ballot: Ballot) -> Response {
+    let body = Body::Vote { ballot, last: Some(EntryId::new(1, 5)), committed: None };
+    raft.receive(Request { from: NodeId(candidate), term: Term(2), lease: LEASE, body }).answer
+}
+
+/// It may have learned of its term right after a promise to the previous leader.
+#[test]
+fn a_node_that_starts_without_a_leader_votes_for_no_node_during_one_lease() {
+    for choice in [Choice::Open, Choice::Candidate(NodeId(3))] {
+        let mut raft = restarted(choice);
+        raft.set_time(Time(LEASE * 99 / 100));
+        assert_eq!(ask(&mut raft, 3, Ballot::PreVote), Response::Refused);
+        assert_eq!(ask(&mut raft, 3, Ballot::Vote), Response::Refused);
+        raft.campaign();
+        assert_eq!(requests(&mut raft), []);
+        raft.set_time(Time(LEASE));
+        assert_eq!(ask(&mut raft, 3, Ballot::Vote), Response::Accepted);
+    }
 }
 
 /// Its new replica may be empty.

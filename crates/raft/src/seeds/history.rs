@@ -25,8 +25,8 @@ pub struct History {
     pub committed: Vec<(Entry, Term)>,
     pub leaders: BTreeMap<Term, usize>,
     pub configs: Vec<Arc<Membership>>,
-    /// By node: its vote when it last answered a heartbeat, and until when the leader relies on that.
-    promises: BTreeMap<NodeId, (Vote, u64)>,
+    /// By node: the leader whose heartbeat it has last answered, and until when that one relies on it.
+    promises: BTreeMap<NodeId, (NodeId, u64)>,
     /// The configuration that the current node used before its step.
     pub members_before_step: Arc<Membership>,
     /// Whether the current step has committed a configuration.
@@ -114,20 +114,28 @@ impl History {
         }
     }
 
-    /// A node with `vote` has accepted the request of a sender with this lease.
+    /// A node has changed its vote. A later term alone does not end its promise.
+    pub fn note_vote(&mut self, node: NodeId, vote: Vote) {
+        if matches!(vote.choice, Choice::Leader(_)) || vote.choice == Choice::Candidate(node) {
+            self.promises.remove(&node);
+        }
+    }
+
+    pub fn note_promise(&mut self, node: NodeId, (leader, lease): (NodeId, Duration), now: u64) {
+        self.promises.insert(node, (leader, now + lease.as_millis() as u64 * 9 / 10));
+    }
+
+    /// A node has accepted the request of a sender with this lease.
     pub fn check_promise(
         &mut self,
         ticket: Ticket,
         (sender, lease): (NodeId, Duration),
-        vote: Vote,
         now: u64,
     ) -> Checked {
-        let is_bound = self.promises.get(&ticket.to).is_some_and(|it| it.0 == vote && now < it.1);
+        let is_bound = self.promises.get(&ticket.to).is_some_and(|it| it.0 != sender && now < it.1);
         match ticket.subject {
-            Subject::Heartbeat { .. } => {
-                self.promises.insert(ticket.to, (vote, now + lease.as_millis() as u64 * 9 / 10));
-            }
-            Subject::Vote(Ballot::PreVote) if is_bound && vote.choice != Choice::Leader(sender) => {
+            Subject::Heartbeat { .. } => self.note_promise(ticket.to, (sender, lease), now),
+            Subject::Vote(Ballot::PreVote) if is_bound => {
                 return Err(format!("node {} breaks its promise", ticket.to));
             }
             _ => {}

@@ -35,6 +35,7 @@ pub(crate) enum Bug {
     LeaseKeptInTransfer,
     PromiseBroken,
     PromiseForgotten,
+    PromiseEndsWithTerm,
     PromiseTooShort,
     JointSkipped,
     ChangesOverlap,
@@ -47,7 +48,7 @@ pub(crate) enum Bug {
 }
 
 /// Each with a seed that has found it. After a change of the core, the test prints the new seeds.
-const BUGS: [(Bug, u64); 24] = [
+const BUGS: [(Bug, u64); 25] = [
     (Bug::AckBeforeSync, 0),
     (Bug::VoteBeforeSync, 0),
     (Bug::CampaignBeforeSync, 13),
@@ -63,6 +64,7 @@ const BUGS: [(Bug, u64); 24] = [
     (Bug::LeaseKeptInTransfer, 127),
     (Bug::PromiseBroken, 2),
     (Bug::PromiseForgotten, 5),
+    (Bug::PromiseEndsWithTerm, 0),
     (Bug::PromiseTooShort, 30),
     (Bug::JointSkipped, 0),
     (Bug::ChangesOverlap, 0),

@@ -224,13 +224,13 @@ impl World {
             }
             Event::Request { from, ticket, request } => {
                 let node = place(ticket.to);
-                let (vote, lease) = (self.nodes[node].cached.vote, request.lease);
+                let lease = request.lease;
                 if let Some(reply) = self.step(node, |raft| raft.receive(request))? {
                     let raft = self.nodes[node].raft.as_ref();
                     if reply.answer == Response::Accepted
                         && raft.is_some_and(|it| it.is_synced(reply.after))
                     {
-                        self.history.check_promise(ticket, (id(from.0), lease), vote, self.now)?;
+                        self.history.check_promise(ticket, (id(from.0), lease), self.now)?;
                     }
                     self.reply(node, reply, from, ticket)?;
                 }
@@ -496,6 +496,11 @@ impl World {
         let (process, own) = (self.process(node), &self.nodes[node]);
         let leads = own.cached.vote.choice == Choice::Leader(id(node));
         let mut crash_risk = 0;
+        if let Write::Vote(vote, _) = write
+            && vote != own.cached.vote
+        {
+            self.history.note_vote(id(node), vote);
+        }
         match &write {
             Write::Vote(vote, _) if *vote == own.cached.vote => {}
             Write::Vote(vote, _) if vote.choice == Choice::Leader(id(node)) => {
