@@ -11,7 +11,7 @@ use std::sync::Arc;
 use aryavarth::{EntryId, Term};
 
 use crate::leader::Leader;
-use crate::protocol::{Body, Choice, Entry, Output, Payload, Request, Subject, Write};
+use crate::protocol::{Ballot, Body, Choice, Entry, Output, Payload, Request, Subject, Write};
 use crate::raft::{Raft, Role};
 
 impl<D: Clone> Raft<D> {
@@ -89,6 +89,9 @@ impl<D: Clone> Raft<D> {
                 Body::Vote { ballot, .. } => Subject::Vote(ballot),
                 _ => Subject::TakeOver,
             };
+            if subject == Subject::Vote(Ballot::PreVote) {
+                self.open_pre_votes.insert(to, self.now);
+            }
             self.outputs.send(to, subject, self.request(term, body), self.now);
         }
     }

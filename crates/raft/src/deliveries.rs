@@ -36,7 +36,7 @@ impl<D: Clone> Raft<D> {
         self.leading.as_ref()?.followers.get(&node)
     }
 
-    fn follower_mut(&mut self, node: NodeId) -> Option<&mut Follower> {
+    pub(crate) fn follower_mut(&mut self, node: NodeId) -> Option<&mut Follower> {
         self.leading.as_mut()?.followers.get_mut(&node)
     }
 

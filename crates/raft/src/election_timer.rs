@@ -104,6 +104,11 @@ impl ElectionTimer {
         self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease())
     }
 
+    /// Whether the promise was renewed at this time, or later.
+    pub fn has_promised_at(&self, time: Time) -> bool {
+        self.promise.is_some_and(|(_, until)| until >= time + self.lease())
+    }
+
     pub fn promised_to(&self, now: Time) -> Option<NodeId> {
         self.promise.filter(|(_, until)| now < *until).map(|(leader, _)| leader)
     }

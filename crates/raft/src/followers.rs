@@ -49,6 +49,14 @@ impl Follower {
         self.seen_at = Some(now);
     }
 
+    /// The follower has accepted a [renewal](crate::Renewal). That confirms no read.
+    pub fn note_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
+        if sent >= self.added_at && Some(sent) > self.promised_at {
+            (self.promised_at, self.seen_at) = (Some(sent), self.seen_at.max(Some(seen)));
+            self.round_trip = seen.0.saturating_sub(sent.0).min(lease);
+        }
+    }
+
     /// A request with entries has reached the follower.
     pub fn note_arrival(&mut self, ticket: Ticket) {
         self.in_flight.retain(|number| *number > ticket.number);

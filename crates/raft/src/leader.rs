@@ -37,7 +37,7 @@ pub(crate) struct Leader {
     /// The newest read.
     read: Option<ReadIndex>,
     /// The first request of the last round of heartbeats. All reads before it share that round.
-    round: Option<RequestNumber>,
+    pub round: Option<RequestNumber>,
 }
 
 impl Leader {

@@ -20,6 +20,8 @@
 //! | `deliveries.rs` | entries and snapshots on their way to followers, and the answers |
 //! | `library/` | raft-rs in our types; no other file names it |
 //! | `election_timer.rs` | when a node campaigns, and the promise on which leases rely |
+//! | `ties.rs` | avoids split votes |
+//! | `idle.rs` | a member that only keeps a lease alive |
 //! | `followers.rs` | when each follower has answered, and what is in flight to it |
 //! | `obstacles.rs` | when a leader steps down though its followers answer |
 //! | `outputs.rs` | what the caller must do next, and which writes are durable |
@@ -54,6 +56,7 @@ mod advance;
 mod deliveries;
 mod election_timer;
 mod followers;
+mod idle;
 mod leader;
 mod library;
 mod log;
@@ -67,9 +70,11 @@ mod requests;
 mod seeds;
 #[cfg(test)]
 mod tests;
+mod ties;
 
 pub use deliveries::Delivery;
 pub use election_timer::Timeouts;
+pub use idle::{Contact, Idle, Renewal};
 pub use leader::{OnTimeout, ReadIndex};
 pub use log::Log;
 pub use membership::{Change, Membership};

@@ -6,6 +6,7 @@
 //!      └──────────── a later term, or the leader of this one ┴── also: no majority answers ──┘
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,10 +50,12 @@ pub struct Raft<D> {
     pub(crate) library: Library,
     pub(crate) timeouts: Timeouts,
     pub(crate) now: Time,
-    last_tick: Time,
+    pub(crate) last_tick: Time,
     /// The vote that was written last.
     pub(crate) vote: Vote,
     pub(crate) timer: ElectionTimer,
+    /// When each node was asked for a pre-vote that it has not answered.
+    pub(crate) open_pre_votes: BTreeMap<NodeId, Time>,
     /// Present while this node leads.
     pub(crate) leading: Option<Box<Leader>>,
     pub(crate) applied: Option<EntryId>,
@@ -79,6 +82,7 @@ impl<D: Clone> Raft<D> {
             now,
             last_tick: now,
             vote,
+            open_pre_votes: BTreeMap::new(),
             leading: None,
             applied,
             is_installing: false,
@@ -195,6 +199,9 @@ impl<D: Clone> Raft<D> {
             }
             _ => answer,
         };
+        if ticket.subject == Subject::Vote(Ballot::PreVote) {
+            self.open_pre_votes.remove(&ticket.to);
+        }
         match (ticket.subject, answer) {
             _ if !self.members().addresses().contains_key(&ticket.to) => {}
             (_, Response::Outdated(term)) if term > self.vote.term => self.library.step_down(term),

@@ -45,6 +45,12 @@ impl<D: Clone> Raft<D> {
 
     fn answer(&mut self, from: NodeId, term: Term, body: Body<D>) -> Response {
         let answer = self.library.receive(from, term, &body);
+        if matches!(
+            (&body, answer),
+            (Body::Vote { ballot: Ballot::PreVote, .. }, Response::Accepted)
+        ) {
+            self.give_way();
+        }
         match body {
             Body::Append { entries, .. } => self.advance_with(entries),
             _ => self.advance(),
@@ -61,7 +67,8 @@ impl<D: Clone> Raft<D> {
         match body {
             Body::Vote { ballot, last, committed } => {
                 let is_bound = ballot != Ballot::Transfer && self.is_bound_against(from);
-                if is_bound || !last.is_none_or(is_plausible) {
+                let wins_tie = ballot == Ballot::PreVote && self.wins_tie(from, last);
+                if is_bound || wins_tie || !last.is_none_or(is_plausible) {
                     return Err(Response::Refused);
                 }
                 Ok(Body::Vote { ballot, last, committed: self.committable(committed) })

@@ -114,6 +114,18 @@ fn a_node_that_starts_without_a_leader_votes_for_no_node_during_one_lease() {
     }
 }
 
+#[test]
+fn the_lower_id_wins_if_pre_votes_cross() {
+    let mut raft = member();
+    raft.campaign();
+    assert_eq!(ask(&mut raft, 2, Ballot::PreVote), Response::Refused);
+    let to_rival = requests(&mut raft).into_iter().find(|it| it.to == NodeId(2)).unwrap();
+    raft.answered(to_rival, Response::Refused);
+    assert_eq!(ask(&mut raft, 2, Ballot::PreVote), Response::Accepted);
+    raft.set_time(Time(LEASE * 5 / 4));
+    assert_eq!(ask(&mut raft, 3, Ballot::PreVote), Response::Accepted, "the request was lost");
+}
+
 /// Its new replica may be empty.
 #[test]
 fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {

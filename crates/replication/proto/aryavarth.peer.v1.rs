@@ -35,7 +35,7 @@ pub struct Request {
     /// From a leader: the first entry that some member may lack.
     #[prost(uint64, optional, tag = "15")]
     pub first_needed: ::core::option::Option<u64>,
-    #[prost(oneof = "request::Body", tags = "5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "request::Body", tags = "5, 6, 7, 8, 9, 10, 12")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -54,6 +54,8 @@ pub mod request {
         Heartbeat(super::HeartbeatRequest),
         #[prost(message, tag = "10")]
         TakeOver(super::Empty),
+        #[prost(message, tag = "12")]
+        Renewals(super::Renewals),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -80,6 +82,16 @@ pub struct HeartbeatRequest {
     pub matched: ::core::option::Option<EntryId>,
     #[prost(message, optional, tag = "2")]
     pub committed: ::core::option::Option<EntryId>,
+}
+/// The heartbeats of at most 64 idle shards, each with its last entry.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Renewals {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub terms: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub indexes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Neither effects nor config: a blank entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -118,7 +130,7 @@ pub struct Answer {
     #[prost(message, optional, tag = "15")]
     pub backlog: ::core::option::Option<Backlog>,
     /// An answer without a known body is a refusal.
-    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9")]
+    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
@@ -142,6 +154,9 @@ pub mod answer {
         /// How much of a snapshot has arrived.
         #[prost(message, tag = "9")]
         Received(super::SnapshotPosition),
+        /// One bit for each accepted renewal, the first one lowest.
+        #[prost(uint64, tag = "10")]
+        Renewed(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

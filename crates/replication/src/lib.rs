@@ -64,6 +64,7 @@ pub use node::{Node, NodeConfig};
 pub use raft::apply_gate::RecordsLock;
 pub use raft::backpressure::Backpressure;
 pub use raft::group::{Basis, Chain, Group, ReadPolicy};
+pub use raft::idle::IdlePeriod;
 pub use raft::lease::Lease;
 pub use raft::status::{GroupStatus, Leadership, MemberRole, MemberStatus, Role};
 pub use raft::timing::{Timeout, Timing};

@@ -23,7 +23,9 @@ use crate::network::pipe::Messages;
 use crate::network::probe::probe;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::Group;
+use crate::raft::idle::IdlePeriod;
 use crate::raft::pledge;
+use crate::raft::renewals::Renewer;
 use crate::raft::replica::NodeContext;
 use crate::raft::status::Role;
 use crate::raft::timing::Timing;
@@ -147,11 +149,9 @@ impl Node {
         address: SocketAddr,
     ) -> Node {
         let (served, stop) = (ServedReplicas::default(), watch::Sender::new(false));
-        runtime::spawn(context.ticker.clone().run(
-            served.clone(),
-            context.timing,
-            stop.subscribe(),
-        ));
+        runtime::spawn(
+            context.ticker.clone().run(Renewer::new(&context, &served), stop.subscribe()),
+        );
         Node {
             identity_headers,
             context,
@@ -168,6 +168,7 @@ impl Node {
         Listener {
             identity_headers: Arc::clone(&self.identity_headers),
             served: self.served.clone(),
+            idle: self.context.idle.clone(),
             store: Arc::clone(&self.context.store),
             peer_handler: self.context.peer_handler.clone(),
             timing: self.context.timing,
@@ -210,6 +211,15 @@ impl Node {
     pub fn groups(&self) -> Vec<Group> {
         let groups = self.groups.lock();
         groups.values().cloned().collect()
+    }
+
+    pub fn group_count(&self) -> usize {
+        self.served.count()
+    }
+
+    /// `None` unless all groups are idle. While it stays the same, so does the state of each group.
+    pub fn idle_period(&self) -> Option<IdlePeriod> {
+        self.context.idle.period(self.group_count())
     }
 
     /// Creates an empty replica. [`Group::initialize`] or [`Group::add_learner`] makes it a member.

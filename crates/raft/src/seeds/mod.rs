@@ -37,6 +37,8 @@ pub(crate) enum Bug {
     PromiseForgotten,
     PromiseEndsWithTerm,
     PromiseTooShort,
+    RenewalForgotten,
+    IdleLeaseOfMinority,
     JointSkipped,
     ChangesOverlap,
     ConfigurationsLag,
@@ -48,7 +50,7 @@ pub(crate) enum Bug {
 }
 
 /// Each with a seed that has found it. After a change of the core, the test prints the new seeds.
-const BUGS: [(Bug, u64); 25] = [
+const BUGS: [(Bug, u64); 27] = [
     (Bug::AckBeforeSync, 0),
     (Bug::VoteBeforeSync, 0),
     (Bug::CampaignBeforeSync, 13),
@@ -66,6 +68,8 @@ const BUGS: [(Bug, u64); 25] = [
     (Bug::PromiseForgotten, 5),
     (Bug::PromiseEndsWithTerm, 0),
     (Bug::PromiseTooShort, 30),
+    (Bug::RenewalForgotten, 0),
+    (Bug::IdleLeaseOfMinority, 0),
     (Bug::JointSkipped, 0),
     (Bug::ChangesOverlap, 0),
     (Bug::ConfigurationsLag, 69),

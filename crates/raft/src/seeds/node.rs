@@ -9,7 +9,9 @@ use aryavarth_testkit::linearizability::{Answer, Request};
 use aryavarth_topology::NodeId;
 
 use crate::log::after;
-use crate::{Log, Membership, Payload, Reply, Stored, Ticket, Time, Timeouts, Vote, WriteCount};
+use crate::{
+    Idle, Log, Membership, Payload, Reply, Stored, Ticket, Time, Timeouts, Vote, WriteCount,
+};
 
 pub const KEYS: usize = 4;
 
@@ -110,11 +112,12 @@ impl Disk {
 
 pub struct Node {
     id: NodeId,
-    timeouts: Timeouts,
+    pub timeouts: Timeouts,
     /// The rate of its clock, in percent.
     rate: u32,
     /// `None` while the node is down.
     pub raft: Option<Raft>,
+    pub idle: Option<Idle>,
     /// Counts the starts, so that events from before a crash are ignored.
     pub run: u64,
     pub durable: Disk,
@@ -134,6 +137,7 @@ impl Node {
             timeouts,
             rate,
             raft: None,
+            idle: None,
             run: 0,
             durable: Disk::default(),
             cached: Disk::default(),
@@ -207,6 +211,7 @@ impl Node {
     /// Whether it may answer a read alone.
     pub fn has_lease(&self, now: u64) -> bool {
         let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease);
+        let lease = self.idle.as_ref().map_or(lease, Idle::lease);
         lease.is_some_and(|until| self.clock(now) < until)
     }
 }

@@ -19,7 +19,7 @@ use crate::log::after;
 use crate::protocol::Subject;
 use crate::{
     Ballot, Change, Choice, Delivery, Membership, OnTimeout, Outgoing, Output, Payload, ReadIndex,
-    Reply, Request, Response, Role, Ticket, Timeouts, WriteCount,
+    Renewal, Reply, Request, Response, Role, Ticket, Time, Timeouts, WriteCount,
 };
 
 const NODES: usize = 5;
@@ -42,6 +42,12 @@ enum Event {
         ticket: Ticket,
         request: Request<Command>,
     },
+    Renewal {
+        from: Process,
+        to: usize,
+        renewal: Renewal,
+        sent: Time,
+    },
     Snapshot {
         from: Process,
         ticket: Ticket,
@@ -57,6 +63,8 @@ enum Event {
 
 enum Local {
     Response(Ticket, Response),
+    Renewed { by: NodeId, last: EntryId, sent: Time },
+    RenewalRefused,
     Synced(WriteCount),
     Apply(EntryId),
     Install { from: Process, ticket: Ticket, snapshot: Applied },
@@ -86,7 +94,7 @@ pub struct World {
     loss: u8,
     slowest_disk: u64,
     entries_per_request: usize,
-    /// Percent of the writes that clients omit while faults happen. Only in an idle group does a node
+    /// Percent of the calls that clients omit while faults happen. Only in an idle group does a node
     /// that is cut off keep a complete log.
     idleness: u8,
     calls: Vec<Call<usize>>,
@@ -219,7 +227,7 @@ impl World {
             }
             Event::Tick(node) => {
                 self.after(30, Event::Tick(node));
-                self.step(node, |raft| (raft.tick(), raft.heartbeat()))?;
+                self.tick(node)?;
                 self.retire_former_members(node)?;
             }
             Event::Request { from, ticket, request } => {
@@ -235,6 +243,7 @@ impl World {
                     self.reply(node, reply, from, ticket)?;
                 }
             }
+            Event::Renewal { from, to, renewal, sent } => self.renew(from, to, renewal, sent)?,
             Event::Snapshot { from, ticket, snapshot } => self.receive(from, ticket, snapshot)?,
             Event::Local(at, event) if at == self.process(at.0) => {
                 self.handle_local(at.0, event)?
@@ -257,11 +266,54 @@ impl World {
         Ok(())
     }
 
+    fn tick(&mut self, node: usize) -> Checked {
+        let (from, sent) = (self.process(node), self.nodes[node].clock(self.now));
+        if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.tick(sent)) {
+            self.step(node, Raft::tick)?;
+            self.nodes[node].idle = self.nodes[node].raft.as_ref().and_then(Raft::idle_leader);
+        }
+        let Some(idle) = self.nodes[node].idle.clone() else {
+            return self.step(node, Raft::heartbeat).map(drop);
+        };
+        let lease = self.nodes[node].timeouts.lease;
+        let renewal = Renewal { leader: id(node), lease, last: idle.last() };
+        for to in idle.contacts().iter().map(|contact| place(contact.node)) {
+            self.transmit(node, to, || Event::Renewal { from, to, renewal, sent });
+        }
+        Ok(())
+    }
+
+    fn renew(&mut self, from: Process, node: usize, renewal: Renewal, sent: Time) -> Checked {
+        let now = self.nodes[node].clock(self.now);
+        if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.renew(renewal, now)) {
+            self.step(node, |_| ())?;
+            let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(()) };
+            *idle = raft.idle_follower(renewal);
+        }
+        if self.nodes[node].idle.is_some() {
+            let (by, last) = (id(node), renewal.last);
+            self.history.note_promise(by, (renewal.leader, renewal.lease), self.now);
+            self.transmit(node, from.0, || Event::Local(from, Local::Renewed { by, last, sent }));
+        } else {
+            self.transmit(node, from.0, || Event::Local(from, Local::RenewalRefused));
+        }
+        Ok(())
+    }
+
     fn handle_local(&mut self, node: usize, event: Local) -> Checked {
         match event {
             Local::Response(ticket, answer) => {
                 _ = self.step(node, |it| it.answered(ticket, answer))?
             }
+            Local::Renewed { by, last, sent } => {
+                let now = self.nodes[node].clock(self.now);
+                if !self.nodes[node].idle.as_mut().is_some_and(|it| it.renewed(by, last, sent, now))
+                {
+                    self.step(node, |raft| raft.renewed(by, last, sent))?;
+                }
+                self.history.check_leases(&self.nodes, self.now)?;
+            }
+            Local::RenewalRefused => _ = self.step(node, Raft::heartbeat)?,
             Local::Synced(count) => {
                 self.nodes[node].sync(count);
                 self.step(node, |raft| raft.synced(count))?;
@@ -407,7 +459,9 @@ impl World {
     fn call(&mut self) -> Checked {
         let Some(node) = self.any_leader() else { return Ok(()) };
         let (call, key, kind) = (self.calls.len(), self.random.usize(..KEYS), self.random.u8(..6));
-        if kind < 2 && self.now < FAULTS_END && self.random.u8(..100) < self.idleness {
+        // Only reads with a lease let a group stay idle.
+        if !matches!(kind, 2 | 3) && self.now < FAULTS_END && self.random.u8(..100) < self.idleness
+        {
             return Ok(());
         }
         let request = match kind {
@@ -463,7 +517,13 @@ impl World {
         input: impl FnOnce(&mut Raft) -> T,
     ) -> Result<Option<T>, String> {
         let now = self.nodes[node].clock(self.now);
-        let Some(raft) = &mut self.nodes[node].raft else { return Ok(None) };
+        let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(None) };
+        if let Some(idle) = idle.take() {
+            raft.absorb(&idle);
+            if idle.lease() != raft.lease() {
+                return Err(format!("node {node} had another lease while it was idle"));
+            }
+        }
         raft.set_time(now);
         self.history.members_before_step = Arc::clone(raft.members());
         let result = input(raft);

@@ -22,6 +22,7 @@ use crate::network::pipe::{self, Messages};
 use crate::network::wire;
 use crate::proto::{self, peer_server};
 use crate::raft::group::Group;
+use crate::raft::idle::IdleGroups;
 use crate::raft::replica::{Replica, Respond};
 use crate::raft::timing::Timing;
 use crate::runtime;
@@ -69,6 +70,14 @@ impl ServedReplicas {
         self.0.read().values().cloned().collect()
     }
 
+    pub fn shards(&self) -> Vec<ShardId> {
+        self.0.read().keys().copied().collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.read().len()
+    }
+
     pub fn insert(&self, replica: Arc<Replica>) {
         self.0.write().insert(replica.shard, replica);
     }
@@ -83,6 +92,7 @@ impl ServedReplicas {
 pub(crate) struct Listener {
     pub identity_headers: Arc<IdentityHeaders>,
     pub served: ServedReplicas,
+    pub idle: IdleGroups,
     pub store: Arc<dyn NodeStore>,
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
     pub timing: Timing,
@@ -114,6 +124,10 @@ impl Listener {
 
     /// Passes a request to its group, which calls `respond` once.
     pub fn answer(&self, request: proto::Request, respond: Respond) {
+        if let Some(proto::request::Body::Renewals(renewals)) = &request.body {
+            let renewed = proto::answer::Body::Renewed(self.renew(&request, renewals));
+            return respond(proto::Answer { body: Some(renewed), ..self.refusal() });
+        }
         let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
         replica.needed.note_report(request.first_needed);

@@ -101,6 +101,7 @@ pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> 
             committed: heartbeat.committed.map(to_id),
         },
         request::Body::TakeOver(_) => Body::TakeOver,
+        request::Body::Renewals(_) => return Err(Malformed::Missing("shard")),
     };
     match body {
         Body::Append { committed: Some(id), .. } | Body::Heartbeat { committed: Some(id), .. }
@@ -197,7 +198,7 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
         Some(answer::Body::Syncing(_)) => Response::Syncing,
         Some(answer::Body::Installed(base)) => Response::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Response::Outdated(Term(term)),
-        Some(answer::Body::Received(_)) | None => Response::Refused,
+        Some(answer::Body::Received(_) | answer::Body::Renewed(_)) | None => Response::Refused,
     }
 }
 

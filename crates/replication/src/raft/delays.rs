@@ -75,6 +75,11 @@ impl Delays {
         }
     }
 
+    /// Whether a follower had entries left to apply at its last answer.
+    pub fn has_backlog(&self) -> bool {
+        self.backlogs.values().any(|backlog| !backlog.time.is_zero())
+    }
+
     fn is_current(&self, raft: &Raft) -> bool {
         self.term == raft.term() && raft.leader() == Some(raft.node())
     }

@@ -15,6 +15,8 @@
 //! | `applier.rs` | the task that applies committed entries |
 //! | `apply_gate.rs` | decides who may write a shard's records: committed entries or a snapshot |
 //! | `ticker.rs` | one timer for all groups of a node |
+//! | `idle.rs` | one table for the leases and promises of all idle groups |
+//! | `renewals.rs` | the heartbeats of idle groups, many in one request |
 //! | `timing.rs` | heartbeat interval, election timeout, length of the lease |
 //! | `lease.rs` | leader lease: whether a leader may answer a read without asking its followers |
 //! | `status.rs` | who leads; the state of a group and its members |
@@ -36,10 +38,12 @@ pub(crate) mod delays;
 pub(crate) mod disk_space;
 pub(crate) mod entry;
 pub(crate) mod group;
+pub(crate) mod idle;
 pub(crate) mod lease;
 pub(crate) mod membership;
 pub(crate) mod needed;
 pub(crate) mod pledge;
+pub(crate) mod renewals;
 pub(crate) mod replica;
 pub(crate) mod state;
 pub(crate) mod status;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Pledge;
-use aryavarth_raft::{Body, Response, Ticket};
+use aryavarth_raft::{Body, Renewal, Response, Ticket};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -25,6 +25,7 @@ use crate::network::wire;
 use crate::proto;
 use crate::raft::apply_gate::Gate;
 use crate::raft::entry::{Outgoing, Raft, Request};
+use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
 use crate::raft::needed::{self, Needed};
 use crate::raft::pledge;
@@ -50,6 +51,7 @@ pub(crate) struct NodeContext {
     pub peers: Peers,
     pub timing: Timing,
     pub ticker: Ticker,
+    pub idle: IdleGroups,
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
 }
 
@@ -63,7 +65,8 @@ impl NodeContext {
         peer_handler: Option<Arc<dyn PeerHandler>>,
     ) -> NodeContext {
         let (caches, ticker) = (EntryCaches::default(), Ticker::default());
-        NodeContext { node, store, syncer, caches, peers, timing, ticker, peer_handler }
+        let idle = IdleGroups::default();
+        NodeContext { node, store, syncer, caches, peers, timing, ticker, idle, peer_handler }
     }
 }
 
@@ -79,7 +82,7 @@ pub(crate) struct Replica {
     pub pledge: Pledge,
     pub transfers: Transfers,
     pub needed: Needed,
-    pub lease: SharedLease,
+    pub lease: Arc<SharedLease>,
     pub leadership: watch::Receiver<Leadership>,
     /// Chooses the next leader. `None` in tests of this crate.
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
@@ -94,6 +97,7 @@ pub(crate) struct Replica {
     changed: Notify,
     pub peers: Peers,
     ticker: Ticker,
+    idle: IdleGroups,
 }
 
 impl Replica {
@@ -101,7 +105,7 @@ impl Replica {
     pub fn open(shard: ShardId, context: &NodeContext) -> Result<Arc<Replica>> {
         let log = context.store.log(shard)?;
         let (stored, timeouts) = (read_stored(log.as_ref())?, context.timing.timeouts());
-        let lease = SharedLease::new(timeouts.trusted_lease());
+        let lease = Arc::new(SharedLease::new(timeouts.trusted_lease()));
         let now = Moment::now().into();
         let mut state =
             State::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
@@ -126,12 +130,21 @@ impl Replica {
             changed: Notify::new(),
             peers: context.peers.clone(),
             ticker: context.ticker.clone(),
+            idle: context.idle.clone(),
         }))
     }
 
     /// Locks the state, to read it. Inputs to the core need [`step`](Replica::step).
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        let mut state = self.state.lock();
+        self.idle.update(self.shard, &mut state);
+        state
+    }
+
+    fn awake_state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        self.idle.wake(self.shard, &mut state);
+        state
     }
 
     /// Passes inputs to the core, and performs its outputs.
@@ -139,7 +152,7 @@ impl Replica {
     /// # Errors
     /// [`Error::Stopped`], [`Error::Fenced`].
     pub fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut State) -> T) -> Result<T> {
-        let mut state = self.state();
+        let mut state = self.awake_state();
         if let Some(cause) = &state.stopped {
             return Err(cause.clone());
         }
@@ -147,6 +160,9 @@ impl Replica {
         let result = input(&mut state);
         let actions = state.take_actions(self.shard);
         self.publish(&mut state);
+        if let Some(idle) = state.becomes_idle.take() {
+            self.idle.enter(self.shard, &mut state, idle, &self.lease);
+        }
         let has_work = !state.writes.is_empty() || state.raft.deliveries().next().is_some();
         let has_commit_update = state.raft.has_commit_update();
         drop(state);
@@ -154,7 +170,7 @@ impl Replica {
             self.to_write.notify_one();
         }
         if has_commit_update {
-            self.ticker.tick_soon();
+            self.ticker.tick_soon(self.shard);
         }
         self.perform(actions);
         Ok(result)
@@ -242,6 +258,15 @@ impl Replica {
         }
     }
 
+    /// Accepts a renewal and becomes idle, or returns false.
+    pub fn renew(self: &Arc<Self>, renewal: Renewal) -> bool {
+        let accepted = self.step(|state| {
+            state.becomes_idle = state.raft.idle_follower(renewal);
+            state.becomes_idle.is_some()
+        });
+        accepted.unwrap_or(false)
+    }
+
     /// Notifies the node if this answer says that a leader contradicts a committed entry.
     pub fn report_contradiction(&self, answer: Response) {
         if let (Response::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
@@ -288,7 +313,7 @@ impl Replica {
     /// Stops the replica. Proposals without an answer have an unknown outcome. Its tasks end soon.
     pub fn halt(self: &Arc<Self>, cause: Error) {
         let actions = {
-            let mut state = self.state();
+            let mut state = self.awake_state();
             let actions = state.stop(cause);
             self.publish(&mut state);
             actions

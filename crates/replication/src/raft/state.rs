@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use aryavarth_raft::{Membership, Obstacle, Output, Reply, Response};
+use aryavarth_raft::{Idle, Membership, Obstacle, Output, Reply, Response};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
@@ -12,6 +12,7 @@ use crate::raft::delays::Delays;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::entry::{Outgoing, Raft, Write};
 use crate::raft::group::Chain;
+use crate::raft::needed;
 use crate::raft::replica::Respond;
 use crate::raft::status::{self, Leadership, Role};
 use crate::runtime::Moment;
@@ -41,6 +42,12 @@ pub(crate) struct State {
     pub write_deadline: Option<Moment>,
     /// Set when this node steps down because its entries did not reach a majority.
     pub could_not_commit: bool,
+    /// Whether the replica is in the [table of idle groups](crate::raft::idle).
+    pub is_idle: bool,
+    /// Set by a step after which the replica enters that table.
+    pub becomes_idle: Option<Idle>,
+    /// The last entry and the first needed one at the last heartbeat.
+    announced: (Option<EntryId>, Option<u64>),
     watchers: Option<watch::Sender<Leadership>>,
     /// Answers that wait for a sync.
     held: Vec<(Reply, Respond)>,
@@ -73,6 +80,9 @@ impl State {
             delays: Delays::default(),
             write_deadline: None,
             could_not_commit: false,
+            is_idle: false,
+            becomes_idle: None,
+            announced: (None, None),
             watchers: None,
             held: Vec::new(),
             pending: VecDeque::new(),
@@ -120,6 +130,17 @@ impl State {
             self.raft.resign();
         }
         self.raft.tick();
+    }
+
+    /// On the leader: sends heartbeats, or becomes idle if they would say nothing new.
+    pub fn heartbeat(&mut self) {
+        let news = (self.raft.log().last(), needed::report(&self.raft));
+        if std::mem::replace(&mut self.announced, news) == news && !self.delays.has_backlog() {
+            self.becomes_idle = self.raft.idle_leader();
+        }
+        if self.becomes_idle.is_none() {
+            self.raft.heartbeat();
+        }
     }
 
     /// The entries up to `index` are applied.

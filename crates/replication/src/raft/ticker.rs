@@ -1,16 +1,17 @@
 //! One timer for all groups of a node.
 //!
 //! All leaders send their heartbeats at the same moment, so one message carries all heartbeats to a
-//! peer, and one message their answers. No task of an idle group ever wakes.
+//! peer, and one message their answers. Between heartbeats, only groups that are due get a tick.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::network::listener::ServedReplicas;
-use crate::raft::timing::Timing;
+use crate::entry_log::ShardId;
+use crate::raft::renewals::Renewer;
 use crate::runtime::{self, Moment};
 
 /// Cheap to clone.
@@ -19,28 +20,28 @@ pub(crate) struct Ticker(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    is_wanted_soon: AtomicBool,
+    soon: Mutex<BTreeSet<ShardId>>,
+    /// Notified when `soon` gets its first shard.
     wanted_soon: Notify,
 }
 
 impl Ticker {
-    /// Asks for a tick within [`Timing::commit_update_delay`].
-    pub fn tick_soon(&self) {
-        if !self.0.is_wanted_soon.swap(true, Ordering::AcqRel) {
+    /// Asks for a tick within the delay of a commit update.
+    pub fn tick_soon(&self, shard: ShardId) {
+        let mut soon = self.0.soon.lock();
+        if soon.insert(shard) && soon.len() == 1 {
             self.0.wanted_soon.notify_one();
         }
     }
 
     /// Runs until the node stops.
-    pub async fn run(
-        self,
-        replicas: ServedReplicas,
-        timing: Timing,
-        mut stopping: watch::Receiver<bool>,
-    ) {
+    pub async fn run(self, renewer: Renewer, mut stopping: watch::Receiver<bool>) {
+        let Renewer { timing, served, idle, .. } = &renewer;
         let interval = Duration::from_millis(timing.heartbeat);
         let mut heartbeat_at = Moment::now() + interval;
         let mut tick_at = heartbeat_at;
+        // The timeouts that end before the next heartbeat.
+        let mut deadlines: Vec<(Moment, ShardId)> = Vec::new();
         loop {
             tokio::select! {
                 biased;
@@ -51,23 +52,29 @@ impl Ticker {
                     continue;
                 }
             }
-            self.0.is_wanted_soon.store(false, Ordering::Release);
             let now = Moment::now();
+            let mut due = std::mem::take(&mut *self.0.soon.lock());
+            due.extend(deadlines.extract_if(.., |(at, _)| *at <= now).map(|(_, shard)| shard));
             let is_heartbeat_due = now >= heartbeat_at;
             if is_heartbeat_due {
                 heartbeat_at = now + interval;
+                due.extend(idle.tick(served.shards(), now.into()));
             }
-            tick_at = heartbeat_at;
-            for replica in replicas.all() {
+            for replica in due.into_iter().filter_map(|shard| served.get(shard)) {
                 let deadline = replica.step(|state| {
                     state.tick(replica.shard, now);
                     if is_heartbeat_due {
-                        state.raft.heartbeat();
+                        state.heartbeat();
                     }
-                    state.raft.deadline()
+                    Moment::from(state.raft.deadline())
                 });
-                tick_at = deadline.map_or(tick_at, |deadline| tick_at.min(deadline.into()));
+                let near = deadline.ok().filter(|at| *at < heartbeat_at);
+                deadlines.extend(near.map(|at| (at, replica.shard)));
             }
+            if is_heartbeat_due {
+                renewer.send_all();
+            }
+            tick_at = deadlines.iter().map(|(at, _)| *at).min().unwrap_or(heartbeat_at);
         }
     }
 }

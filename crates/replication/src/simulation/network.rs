@@ -279,10 +279,11 @@ impl SimEndpoint {
             Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
             Some(request::Body::PreVote(_)) => Kind::PreVote,
             Some(request::Body::Append(_)) => Kind::Append,
-            Some(request::Body::Heartbeat(_)) => Kind::Heartbeat,
+            Some(request::Body::Heartbeat(_) | request::Body::Renewals(_)) => Kind::Heartbeat,
             Some(request::Body::TakeOver(_)) | None => Kind::Transfer,
         };
-        let shard = Listener::shard(request.shard);
+        let is_shared = matches!(request.body, Some(request::Body::Renewals(_)));
+        let shard = Listener::shard(request.shard).filter(|_| !is_shared);
         let (checksum, bytes) = (crc32c::crc32c(&request.encode_to_vec()), request.encoded_len());
         let message = SimMessage { from: self.node, to, connection, kind, shard, checksum, bytes };
         let waiting = Waiting(Arc::new(Mutex::new(Host::current().zip(Some(on_answer)))));

@@ -6,6 +6,7 @@ mod bad_links;
 mod commit_updates;
 mod elections;
 mod harness;
+mod idle;
 mod membership;
 mod network;
 mod partitions;

@@ -13,13 +13,17 @@ pub struct Links {
     pub cut: Mutex<BTreeMap<NodeId, Vec<NodeId>>>,
     /// The kinds of all messages that have arrived.
     pub arrived: Mutex<BTreeSet<Kind>>,
+    /// The number of heartbeats that have arrived.
+    pub heartbeats: Mutex<u64>,
+    /// Added to the time of each message.
+    pub delay: Mutex<Duration>,
     /// The bytes of snapshots that have arrived.
     pub snapshot_bytes: Mutex<u64>,
 }
 
 impl NetworkModel for Links {
     fn delivery(&self, message: &SimMessage) -> Delivery {
-        let delay = Some(Duration::from_millis(1));
+        let delay = Some(Duration::from_millis(1) + *self.delay.lock());
         if self.cut.lock().get(&message.from).is_some_and(|cut| cut.contains(&message.to)) {
             return Delivery { breaks: delay, ..Delivery::default() };
         }
@@ -28,6 +32,7 @@ impl NetworkModel for Links {
 
     fn arrived(&self, message: &SimMessage) {
         self.arrived.lock().insert(message.kind);
+        *self.heartbeats.lock() += u64::from(message.kind == Kind::Heartbeat);
         if message.kind == Kind::SnapshotChunk {
             *self.snapshot_bytes.lock() += message.bytes as u64;
         }

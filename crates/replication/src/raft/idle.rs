@@ -1,0 +1,129 @@
+//! One table for the idle groups of a node. Their heartbeats touch only this table and their leases.
+//!
+//! # Invariants
+//! - A replica enters and leaves the table under its own lock, which is taken first.
+//! - It leaves before any input, and before it stops. So only the table or the replica sets the lease.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Fullness;
+use aryavarth_raft::{Idle, Renewal, Time};
+use parking_lot::Mutex;
+
+use crate::entry_log::{EntryId, ShardId};
+use crate::raft::lease::SharedLease;
+use crate::raft::state::State;
+use crate::security::identity::NodeId;
+
+/// A time in which all groups of a node stay idle, and no follower fails or returns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IdlePeriod(u64);
+
+/// By follower: the groups that owe it a renewal, with their last entries.
+pub(crate) type DueRenewals = BTreeMap<NodeId, Vec<(ShardId, EntryId)>>;
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct IdleGroups(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    groups: BTreeMap<ShardId, (Idle, Arc<SharedLease>)>,
+    /// By the last answer of each follower.
+    disks: BTreeMap<NodeId, Fullness>,
+    period: IdlePeriod,
+}
+
+impl IdleGroups {
+    pub fn enter(&self, shard: ShardId, state: &mut State, idle: Idle, lease: &Arc<SharedLease>) {
+        let mut table = self.0.lock();
+        table.period.0 += 1;
+        let before = table.groups.insert(shard, (idle, Arc::clone(lease)));
+        assert!(before.is_none(), "shard {shard} is idle twice");
+        state.is_idle = true;
+    }
+
+    /// Brings the state of an idle replica up to date.
+    pub fn update(&self, shard: ShardId, state: &mut State) {
+        if state.is_idle {
+            self.0.lock().update(shard, state);
+        }
+    }
+
+    pub fn wake(&self, shard: ShardId, state: &mut State) {
+        if std::mem::take(&mut state.is_idle) {
+            let mut table = self.0.lock();
+            table.update(shard, state);
+            table.groups.remove(&shard);
+            table.period.0 += 1;
+        }
+    }
+
+    /// Ticks the idle ones among `shards`, and returns those that need a tick of their own.
+    pub fn tick(&self, mut shards: Vec<ShardId>, now: Time) -> Vec<ShardId> {
+        let groups = &mut self.0.lock().groups;
+        shards.retain(|shard| !groups.get_mut(shard).is_some_and(|(idle, _)| idle.tick(now)));
+        shards
+    }
+
+    /// A follower whose silence is in `notable` ends the period.
+    pub fn due_renewals(&self, now: Time, notable: Range<Duration>) -> DueRenewals {
+        let Table { groups, period, disks } = &mut *self.0.lock();
+        let mut due = DueRenewals::new();
+        for (shard, (idle, _)) in groups {
+            for contact in idle.contacts() {
+                due.entry(contact.node).or_default().push((*shard, idle.last()));
+                if contact.seen_at.is_some_and(|at| notable.contains(&now.0.saturating_sub(at.0))) {
+                    period.0 += 1;
+                }
+            }
+        }
+        disks.retain(|node, _| due.contains_key(node));
+        due
+    }
+
+    /// As [`Idle::renew`]; false if the replica is not idle.
+    pub fn renew(&self, shard: ShardId, renewal: Renewal, now: Time) -> bool {
+        self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew(renewal, now))
+    }
+
+    /// As [`Idle::renewed`]; false if the replica is not idle.
+    pub fn renewed(
+        &self,
+        (shard, last): (ShardId, EntryId),
+        by: NodeId,
+        sent: Time,
+        now: Time,
+    ) -> bool {
+        let mut table = self.0.lock();
+        let Some((idle, lease)) = table.groups.get_mut(&shard) else { return false };
+        let stays = idle.renewed(by, last, sent, now);
+        lease.set(idle.lease().map(|until| (idle.last().term, until)));
+        stays
+    }
+
+    pub fn note_disk(&self, node: NodeId, fullness: Fullness) {
+        self.0.lock().disks.insert(node, fullness);
+    }
+
+    /// `None` unless this many groups are idle.
+    pub fn period(&self, groups: usize) -> Option<IdlePeriod> {
+        let table = self.0.lock();
+        (table.groups.len() == groups).then_some(table.period)
+    }
+}
+
+impl Table {
+    fn update(&self, shard: ShardId, state: &mut State) {
+        let (idle, _) = &self.groups[&shard];
+        state.raft.absorb(idle);
+        for contact in idle.contacts() {
+            if let Some((sent, fullness)) = contact.promised_at.zip(self.disks.get(&contact.node)) {
+                state.disk_space.note(contact.node, sent.into(), *fullness);
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The heartbeats of idle groups: one request names many shards, and its answer has a bit for each.
+//!
+//! Each request is complete in itself, so it may be lost, late or repeated like any heartbeat. After a
+//! refusal, the leader wakes and sends ordinary heartbeats.
+
+use std::time::Duration;
+
+use aryavarth_raft::{Renewal, Time};
+
+use crate::entry_log::{EntryId, ShardId};
+use crate::network::listener::{Listener, ServedReplicas};
+use crate::network::wire;
+use crate::proto::{self, answer, request};
+use crate::raft::idle::IdleGroups;
+use crate::raft::replica::NodeContext;
+use crate::raft::timing::Timing;
+use crate::runtime::Moment;
+use crate::security::identity::NodeId;
+
+/// Renewals in one request: the bits of the answer.
+const TOGETHER: usize = u64::BITS as usize;
+/// After so many leases, the silence of a follower has passed all limits that a status has.
+const NOTABLE_LEASES: u32 = 8;
+
+/// Sends the renewals of a node.
+#[derive(Clone)]
+pub(crate) struct Renewer {
+    node: NodeId,
+    pub timing: Timing,
+    pub served: ServedReplicas,
+    pub idle: IdleGroups,
+}
+
+impl Renewer {
+    pub fn new(context: &NodeContext, served: &ServedReplicas) -> Renewer {
+        let (node, timing) = (context.node, context.timing);
+        Renewer { node, timing, served: served.clone(), idle: context.idle.clone() }
+    }
+
+    pub fn send_all(&self) {
+        let (sent, lease) = (Time::from(Moment::now()), self.timing.lease());
+        for (to, due) in self.idle.due_renewals(sent, lease / 2..lease * NOTABLE_LEASES) {
+            let peer = due.iter().find_map(|(shard, _)| self.served.get(*shard)?.peer(to));
+            let Some(peer) = peer else { continue };
+            for groups in due.chunks(TOGETHER).map(<[_]>::to_vec) {
+                let (request, renewer) = (self.request(&groups), self.clone());
+                let on_answer = move |answer: Option<proto::Answer>| {
+                    if let Some(answer) = answer {
+                        renewer.note_answer(to, &groups, sent, &answer);
+                    }
+                };
+                peer.urgent.send(request, Box::new(on_answer));
+            }
+        }
+    }
+
+    fn request(&self, groups: &[(ShardId, EntryId)]) -> proto::Request {
+        let renewals = proto::Renewals {
+            shards: groups.iter().map(|(shard, _)| shard.0.into()).collect(),
+            terms: groups.iter().map(|(_, last)| last.term.0).collect(),
+            indexes: groups.iter().map(|(_, last)| last.index.0).collect(),
+        };
+        proto::Request {
+            from: self.node.0,
+            lease_ms: self.timing.lease().as_millis() as u32,
+            body: Some(request::Body::Renewals(renewals)),
+            ..proto::Request::default()
+        }
+    }
+
+    fn note_answer(
+        &self,
+        from: NodeId,
+        groups: &[(ShardId, EntryId)],
+        sent: Time,
+        answer: &proto::Answer,
+    ) {
+        let accepted = if let Some(answer::Body::Renewed(bits)) = answer.body { bits } else { 0 };
+        let now = Moment::now().into();
+        self.idle.note_disk(from, wire::to_fullness(answer));
+        for (place, &(shard, last)) in groups.iter().enumerate() {
+            let is_accepted = accepted & (1 << place) != 0;
+            if is_accepted && self.idle.renewed((shard, last), from, sent, now) {
+                continue;
+            }
+            let Some(replica) = self.served.get(shard) else { continue };
+            let _ = replica.step(|state| match is_accepted {
+                true => state.raft.renewed(from, last, sent),
+                false => state.raft.heartbeat(),
+            });
+        }
+    }
+}
+
+impl Listener {
+    /// Returns a bit for each renewal that is accepted.
+    pub fn renew(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
+        let (leader, lease) =
+            (NodeId(request.from), Duration::from_millis(request.lease_ms.into()));
+        if self.identity_headers.roster.is_excluded(leader) {
+            return 0;
+        }
+        let now = Moment::now().into();
+        let accepts = |((shard, term), index): ((&u32, &u64), &u64)| {
+            let renewal = Renewal { leader, lease, last: EntryId::new(*term, *index) };
+            Listener::shard(*shard).is_some_and(|shard| {
+                self.idle.renew(shard, renewal, now)
+                    || self.served.get(shard).is_some_and(|replica| replica.renew(renewal))
+            })
+        };
+        let all = renewals.shards.iter().zip(&renewals.terms).zip(&renewals.indexes).take(TOGETHER);
+        all.map(accepts).enumerate().map(|(place, accepted)| u64::from(accepted) << place).sum()
+    }
+}
