@@ -23,6 +23,7 @@ mod error;
 mod health;
 mod heartbeat;
 mod host;
+mod idle_watch;
 mod knowledge;
 mod leadership;
 mod lifetime;

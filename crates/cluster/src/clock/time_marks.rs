@@ -78,6 +78,8 @@ pub struct TimeMarks {
     /// By shard, the current term and the mark at its beginning. Earlier leaders showed nothing
     /// later as expired.
     found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
+    /// Shards that this node may lead without having taken over.
+    unready: Mutex<BTreeSet<ShardId>>,
 }
 
 /// A shard whose mark is not raised until this is dropped.
@@ -121,6 +123,7 @@ impl TimeMarks {
             proposed: Mutex::default(),
             leaving: Mutex::default(),
             found: Mutex::default(),
+            unready: Mutex::default(),
         }
     }
 
@@ -190,6 +193,7 @@ impl TimeMarks {
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
+        self.unready.lock().insert(shard);
         if !self.store.clock().is_set() {
             return Ok(TakeOver::Later);
         }
@@ -210,6 +214,11 @@ impl TimeMarks {
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
+        // Many shards may be taken over at once, so the other marks are read only when needed.
+        let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
+        if mark < least {
+            return Ok(TakeOver::After(vec![(shard, least.max(self.ahead(self.timing.of(LEAD))))]));
+        }
         // The clock must not pass the mark while it is being checked.
         let mut marks = self.ready_marks();
         marks.retain(|(other, _)| *other != shard);
@@ -227,7 +236,11 @@ impl TimeMarks {
             return Ok(TakeOver::Done);
         }
         let next = least.max(self.ahead(self.timing.of(LEAD)));
-        Ok(TakeOver::After(behind.into_iter().map(|(shard, _)| (shard, next)).collect()))
+        // The takeover of another shard may have proposed them already.
+        let proposed = self.proposed.lock();
+        let lacking =
+            behind.into_iter().filter(|(it, _)| proposed.get(it).is_none_or(|mark| *mark < least));
+        Ok(TakeOver::After(lacking.map(|(shard, _)| (shard, next)).collect()))
     }
 
     /// Removes the keys that a wrong clock has shown as expired up to `mark`, and sets the mark
@@ -289,6 +302,7 @@ impl TimeMarks {
         self.store.clock().set_ceiling(None);
         for (shard, _) in self.ready_marks() {
             self.shards.of(shard).retire();
+            self.unready.lock().insert(shard);
         }
     }
 
@@ -335,16 +349,26 @@ impl TimeMarks {
         let has_no_lease = local.lease().is_none();
         if has_no_lease {
             local.retire();
+            self.unready.lock().insert(shard);
         }
         has_no_lease
+    }
+
+    /// The shards that this node leads without having taken over, with a lease or not.
+    fn unready_shards(&self) -> BTreeSet<ShardId> {
+        let mut unready = self.unready.lock();
+        unready.retain(|shard| {
+            let local = self.shards.of(*shard);
+            !local.is_ready() && local.group().is_some_and(|group| group.is_leader())
+        });
+        unready.clone()
     }
 
     /// Takes over shards that are still led here but were not answered for. Returns those that
     /// cannot be taken over.
     async fn take_over_again(&self) -> Vec<Refused> {
         let mut refused = Vec::new();
-        let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
-        for shard in shards {
+        for shard in self.unready_shards() {
             let Some(term) = self.shards.of(shard).unready_term() else { continue };
             match self.try_to_take_over(shard, term) {
                 Ok(TakeOver::After(marks)) => self.set(marks).await,

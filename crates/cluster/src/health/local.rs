@@ -71,7 +71,9 @@ impl LocalHealth {
     /// What this node reports about its own fitness.
     pub(crate) fn report(&self) -> Health {
         let space = self.context.store.space();
-        let groups = self.node.groups();
+        // An idle group has applied all its entries.
+        let groups =
+            if self.node.idle_period().is_some() { Vec::new() } else { self.node.groups() };
         let blocked = groups.iter().filter(|group| group.is_blocked());
         Health {
             leaving: self.lifetime.is_leaving(),

@@ -14,6 +14,7 @@ use aryavarth_replication::{Group, Node, Timeout};
 use aryavarth_topology::NodeId;
 
 use crate::health::local::LocalHealth;
+use crate::idle_watch::IdleWatch;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
 use crate::peers::client::Peers;
@@ -71,12 +72,17 @@ impl PacketLossWatcher {
 
     pub(crate) async fn run(self) {
         let mut peers = BTreeSet::new();
+        let mut idle = IdleWatch::default();
         while !self.lifetime.is_stopping() {
             self.lifetime.rest(self.knowledge.timing().of(INTERVAL)).await;
+            let before = *self.health.large_packets.lock();
+            let is_well = before == LargePackets::Arrive && !self.knowledge.misses_voters();
+            if is_well && !idle.is_due(&self.node, ()) {
+                continue;
+            }
             let groups = self.node.groups();
             let failed: Vec<_> =
                 groups.iter().filter(|it| it.take_commit_failure()).cloned().collect();
-            let before = *self.health.large_packets.lock();
             match before {
                 LargePackets::Arrive if !failed.is_empty() => {
                     *self.health.large_packets.lock() = LargePackets::InDoubt;

@@ -11,7 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_replication::Timeout;
-use aryavarth_topology::{META_GROUP, Node, NodeId, NodeState, Reachability, ShardId, Topology};
+use aryavarth_topology::{
+    META_GROUP, Node, NodeId, NodeState, Reachability, ShardCount, ShardId, Topology,
+};
 use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, lacks_majority, leaders};
@@ -114,11 +116,16 @@ impl Known {
 
     /// Records since when shards have had no leader.
     fn note_leaderless(&mut self, topology: &Topology, now: Instant) {
-        let answers = |node| self.is_reachable(node);
-        let led: BTreeSet<ShardId> =
-            leaders(relay::heartbeats(self), answers).into_keys().collect();
-        self.leaderless.retain(|shard, _| !led.contains(shard));
-        for (shard, _) in topology.groups().filter(|(shard, _)| !led.contains(shard)) {
+        let reachable =
+            relay::heartbeats(self).into_iter().filter(|(node, _)| self.is_reachable(*node));
+        let mut led = vec![false; usize::from(ShardCount::MAX.get()) + 1];
+        for report in reachable.flat_map(|(_, heartbeat)| &heartbeat.led) {
+            if let Some(is_led) = led.get_mut(usize::from(report.shard)) {
+                *is_led = true;
+            }
+        }
+        self.leaderless.retain(|shard, _| !led[usize::from(shard.0)]);
+        for (shard, _) in topology.groups().filter(|(shard, _)| !led[usize::from(shard.0)]) {
             self.leaderless.entry(shard).or_insert(now);
         }
     }

@@ -31,11 +31,15 @@ pub struct LastSeen {
     /// The newest membership of each group: the term of the leader, and the entry with the
     /// membership. Leaders of other terms may know it by another entry.
     memberships: BTreeMap<u16, (u64, Option<u64>)>,
+    /// Counts the changes of the reports, and of the health of nodes.
+    revision: u64,
 }
 
 #[derive(Debug)]
 struct NodeRecord {
     heartbeat: Heartbeat,
+    /// The heartbeat that has brought the reports of groups; `None` if they have changed here.
+    led_as_in: Option<u64>,
     at: Instant,
     /// The start of the current series of heartbeats without a gap.
     since: Instant,
@@ -77,6 +81,11 @@ impl LastSeen {
         now: Instant,
         gap: Duration,
     ) -> Recorded {
+        let before = self.nodes.get(&node).map(|record| &record.heartbeat);
+        let is_same = |it: &Heartbeat| it.run == heartbeat.run && it.health() == heartbeat.health();
+        if heartbeat.led_as_in.is_none() || !before.is_some_and(is_same) {
+            self.revision += 1;
+        }
         heartbeat.led.retain(|led| self.note_membership(led));
         let Some(record) = self.nodes.get_mut(&node) else {
             self.nodes.insert(node, NodeRecord::new(heartbeat, now));
@@ -114,6 +123,15 @@ impl LastSeen {
         }
     }
 
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The heartbeat of this process whose reports of groups are recorded.
+    pub fn led_as_in(&self, node: NodeId, run: u64) -> Option<u64> {
+        self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
+    }
+
     /// Forgets all nodes for which `known` is false.
     pub fn retain(&mut self, known: impl Fn(NodeId) -> bool) {
         self.nodes.retain(|node, _| known(*node));
@@ -129,6 +147,7 @@ impl LastSeen {
             return;
         }
         let Some(record) = self.nodes.get_mut(&node) else { return };
+        (record.led_as_in, self.revision) = (None, self.revision + 1);
         match record.heartbeat.led.iter_mut().find(|led| led.shard == newer.shard) {
             Some(led) if led.term <= newer.term => *led = newer,
             Some(_) => {}
@@ -147,7 +166,9 @@ impl LastSeen {
     /// Discards all reports about a group.
     pub fn forget_group(&mut self, shard: u16) {
         for record in self.nodes.values_mut() {
-            record.heartbeat.led.retain(|led| led.shard != shard);
+            if record.heartbeat.led.extract_if(.., |led| led.shard == shard).count() > 0 {
+                (record.led_as_in, self.revision) = (None, self.revision + 1);
+            }
         }
     }
 
@@ -203,6 +224,7 @@ impl LastSeen {
 impl NodeRecord {
     fn new(heartbeat: Heartbeat, now: Instant) -> NodeRecord {
         NodeRecord {
+            led_as_in: heartbeat.led_as_in.is_none().then_some(heartbeat.number),
             heartbeat,
             at: now,
             since: now,
@@ -212,7 +234,7 @@ impl NodeRecord {
         }
     }
 
-    fn go_on(&mut self, heartbeat: Heartbeat, now: Instant, gap: Duration) -> Recorded {
+    fn go_on(&mut self, mut heartbeat: Heartbeat, now: Instant, gap: Duration) -> Recorded {
         if heartbeat.number <= self.heartbeat.number {
             return Recorded::Ignored;
         }
@@ -227,6 +249,10 @@ impl NodeRecord {
             (self.since, self.away) = (now, now.duration_since(self.at));
         }
         self.at = now;
+        match heartbeat.led_as_in {
+            Some(_) => heartbeat.led = std::mem::take(&mut self.heartbeat.led),
+            None => self.led_as_in = Some(heartbeat.number),
+        }
         self.heartbeat = heartbeat;
         Recorded::Newest
     }

@@ -12,6 +12,7 @@
 //! | file | what |
 //! |---|---|
 //! | `sender.rs` | heartbeat interval; what a node reports |
+//! | `survey.rs` | the part of a heartbeat that needs a visit of all groups |
 //! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
 //! | `last_seen.rs` | the last heartbeat of each node; detects two processes that claim to be one node |
 //! | `relay.rs` | voters pass on the heartbeats that another voter misses |
@@ -22,6 +23,7 @@ pub(crate) mod last_seen;
 pub(crate) mod receiver;
 pub(crate) mod relay;
 pub(crate) mod sender;
+mod survey;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -31,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::knowledge::Known;
-use crate::peers::messages::Heartbeat;
+use crate::peers::messages::{Heartbeat, LeaderReport};
 use crate::placement::redundancy::Redundancy;
 
 /// A node that sent no heartbeat for this long counts as unreachable.
@@ -60,9 +62,9 @@ impl Digests {
     }
 }
 
-/// Whether the sender of a heartbeat leads a group whose replicas are moving.
-fn leads_a_move(topology: Option<&Topology>, heartbeat: &Heartbeat) -> bool {
-    let mut led = heartbeat.led.iter().filter_map(|led| topology?.replicas(ShardId(led.shard)));
+/// Whether the sender of these reports leads a group whose replicas are moving.
+fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
+    let mut led = reports.iter().filter_map(|led| topology?.replicas(ShardId(led.shard)));
     led.any(|group| group.running.is_some())
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
         || !known.is_reachable(from)
         || known.silent_nodes.contains(&from)
         || leaders.iter().any(|(shard, ..)| known.leaderless.contains_key(shard));
-    let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat);
+    let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat.led);
     let mut end = removal_notice(&known, member.id(), from, &heartbeat);
     let taken = match end {
         None => known.last_seen.take(
@@ -94,6 +94,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
     }
     let mut news = News { synced_before, ..news(member, epoch, digests, end) };
     let known = member.known();
+    news.led_as_in = known.last_seen.led_as_in(from, run);
     if is_served && !is_urgent && !votes_in_meta(&known, from) {
         news.pause_ms = u16::try_from(member.timing().of(PAUSE).as_millis()).unwrap_or(u16::MAX);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, Timeout, Timing, split};
+use aryavarth_replication::{Group, MemberRole, SnapshotProgress, Timeout, Timing, split};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };
@@ -13,15 +13,16 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock::shared_clock::{Compared, Demand};
+use crate::heartbeat::survey::{self, Survey};
 use crate::heartbeat::{
-    Digests, FAILURE_TIMEOUT, failure_detector, leads_a_move, receiver, relay, votes_in_meta,
+    Digests, FAILURE_TIMEOUT, failure_detector, receiver, relay, votes_in_meta,
 };
+use crate::idle_watch::IdleWatch;
 use crate::leadership::fitness::MAX_LAG;
 use crate::member::Member;
 use crate::membership::moved_nodes::MovedNodeFinder;
 use crate::peers::messages::{Health, Heartbeat, LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
-use crate::reserved::{TOPOLOGY, keys_of};
 use crate::status::Missing;
 use crate::tasks::{all, spawn};
 
@@ -32,6 +33,8 @@ const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
 /// Delay of an immediate heartbeat, so that several reasons share one.
 const GATHERING: Duration = Duration::from_millis(10);
+/// With many groups it is longer, so that their elections do not wait for surveys.
+const GATHERING_PER_GROUP: Duration = Duration::from_micros(200);
 /// Timeout of the last heartbeat of a node that stops.
 const GOODBYE: Timeout = Timeout::from_millis(300);
 /// Interval between two reads of the store's statistics, which visit the whole index.
@@ -69,6 +72,7 @@ impl HeartbeatSender {
 
     pub(crate) async fn run(self) {
         let mut figures = Figures::of(&self.member.context.store);
+        let (mut idle, mut survey) = (IdleWatch::default(), Arc::<Survey>::default());
         while !self.member.lifetime.is_stopping() {
             if figures.taken.elapsed() > FIGURES {
                 figures = Figures::of(&self.member.context.store);
@@ -79,8 +83,17 @@ impl HeartbeatSender {
                 spawn(MovedNodeFinder::new(&self.member, &self.contacts).run());
             }
             compare_clocks(&self.member, topology.as_deref());
-            let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats);
-            receiver::receive_heartbeat(&self.member, self.member.id(), heartbeat.clone());
+            let inputs = (
+                topology.as_ref().map(|it| it.epoch()),
+                self.member.context.store.last_version(),
+                self.member.usages.lock().clone(),
+                self.member.transfers.fitness.failed_transfers.avoided(Instant::now()),
+            );
+            if idle.is_due(&self.member.node, inputs) || survey.leads_a_move {
+                survey = Arc::new(Survey::of(&self.member, topology.as_deref()));
+            }
+            let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats, &survey);
+            self.record_own(heartbeat.clone(), &survey);
             failure_detector::summarize(&self.member.knowledge, &self.member.meta);
             for node in heartbeat_targets(&self.member, topology.as_deref()) {
                 // One heartbeat per node at a time: a node that hangs delays no other.
@@ -89,23 +102,34 @@ impl HeartbeatSender {
                         Arc::clone(&self.member),
                         node,
                         heartbeat.clone(),
+                        Arc::clone(&survey),
                         Arc::clone(&self.under_way),
                     ));
                 }
             }
-            let interval = match leads_a_move(topology.as_deref(), &heartbeat) {
+            let interval = match survey.leads_a_move {
                 true => HEARTBEAT_INTERVAL_MOVING,
                 false => HEARTBEAT_INTERVAL,
             };
+            let gathering =
+                GATHERING.max(GATHERING_PER_GROUP * self.member.node.group_count() as u32);
             tokio::select! {
                 biased;
                 () = self.member.lifetime.rest(self.member.timing().of(interval).min(MAX_INTERVAL)) => {}
-                () = self.member.heartbeats.now.notified() => self.member.lifetime.rest(GATHERING).await,
+                () = self.member.heartbeats.now.notified() => self.member.lifetime.rest(gathering).await,
             }
         }
     }
 
-    fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats) -> Heartbeat {
+    fn record_own(&self, heartbeat: Heartbeat, survey: &Survey) {
+        let id = self.member.id();
+        let heartbeat = survey.complete(heartbeat, id);
+        let carrier = survey::carrier(&heartbeat);
+        survey.note_answer(id, carrier, &receiver::receive_heartbeat(&self.member, id, heartbeat));
+    }
+
+    /// A heartbeat without the reports of groups.
+    fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
         let options = &self.member.context.options;
         let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health.report();
         let (known, id) = (self.member.known(), self.member.id());
@@ -127,13 +151,8 @@ impl HeartbeatSender {
             epoch: topology.map_or(0, |topology| topology.epoch().0),
             digests,
             reaches_meta_leader,
-            led: self
-                .member
-                .node
-                .groups()
-                .iter()
-                .filter_map(|group| report_of(&self.member, group))
-                .collect(),
+            led: Vec::new(),
+            led_as_in: None,
             blocked,
             disk_full,
             slow_sync_ms,
@@ -141,8 +160,8 @@ impl HeartbeatSender {
             overdue,
             cut_off_from,
             lacks_summary,
-            stopped: self.stopped_replicas(),
-            keys: self.keys_of_clients(),
+            stopped: self.stopped_replicas(survey),
+            keys: self.keys_of_clients(survey),
             disk_bytes: stats.log_bytes,
             index_bytes: self.index_bytes(stats),
             clock: self.member.shared_clock.reading(),
@@ -164,10 +183,7 @@ impl HeartbeatSender {
     }
 
     /// The replicas on this node that have stopped, and why.
-    fn stopped_replicas(&self) -> BTreeMap<u16, Missing> {
-        let groups = self.member.node.groups();
-        let stopped =
-            groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
+    fn stopped_replicas(&self, survey: &Survey) -> BTreeMap<u16, Missing> {
         let reason = match (
             self.member.health.is_disk_full(),
             self.member.corruption.waits_to_be_replaced(),
@@ -176,7 +192,7 @@ impl HeartbeatSender {
             (_, true) => Missing::Corrupt,
             _ => Missing::Stopped,
         };
-        stopped.map(|group| (group.shard().0, reason)).collect()
+        survey.stopped.iter().map(|shard| (shard.0, reason)).collect()
     }
 
     /// The memory of the index, in bytes. A simulated node reports 0: the number depends on other
@@ -190,17 +206,13 @@ impl HeartbeatSender {
     }
 
     /// The number of client keys on this node.
-    fn keys_of_clients(&self) -> u64 {
+    fn keys_of_clients(&self, survey: &Survey) -> u64 {
         let store = &self.member.context.store;
-        // A key that cannot be read still exists.
-        let is_here = |key: &[u8]| store.contains(key).unwrap_or(true);
-        let own = self.member.node.groups().into_iter().flat_map(|group| keys_of(group.shard()));
-        let own = own.filter(|key| is_here(key)).count() + usize::from(is_here(TOPOLOGY));
         let keyspaces = store.estimated_keyspaces().into_iter();
         let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
         let keyspaces = keyspaces.filter(|it| Database::staged_with_name(&it.name).is_none());
         let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
-        keys.saturating_sub(own as u64)
+        keys.saturating_sub(survey.own_keys)
     }
 }
 
@@ -216,7 +228,13 @@ pub(crate) async fn announce_leaving(member: &Arc<Member>) {
         .map(|(_, p)| p.clone());
     let Some(last) = own else { return };
     let number = member.heartbeats.next_number();
-    let heartbeat = Heartbeat { number, leaving: true, synced: member.data.synced().0, ..last };
+    let heartbeat = Heartbeat {
+        number,
+        leaving: true,
+        led_as_in: None,
+        synced: member.data.synced().0,
+        ..last
+    };
     receiver::receive_heartbeat(member, member.id(), heartbeat.clone());
     let mut reported = Vec::new();
     for node in heartbeat_targets(member, member.topology().as_deref()) {
@@ -232,14 +250,18 @@ async fn send_heartbeat(
     member: Arc<Member>,
     node: NodeId,
     heartbeat: Heartbeat,
+    survey: Arc<Survey>,
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 ) {
+    let heartbeat = survey.complete(heartbeat, node);
+    let carrier = survey::carrier(&heartbeat);
     let asked = Instant::now();
     let answer =
         member.peers.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
     let mut pause = Duration::ZERO;
     match answer {
         Ok(PeerResponse::News(news)) => {
+            survey.note_answer(node, carrier, &news);
             member.shared_clock.note_answer(node, news.clock, asked);
             if !member.shared_clock.is_set() {
                 compare_clocks(&member, member.topology().as_deref());

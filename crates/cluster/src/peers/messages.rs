@@ -216,6 +216,9 @@ pub struct Heartbeat {
     pub reaches_meta_leader: bool,
     /// The groups that it leads.
     pub led: Vec<LeaderReport>,
+    /// If present, `led` is left out: it is the same as in the heartbeat with this number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub led_as_in: Option<u64>,
     /// Shards that it should not lead: it cannot apply an entry.
     pub blocked: BTreeSet<u16>,
     /// Whether its disk is full.
@@ -374,6 +377,8 @@ pub struct News {
     /// The same from another voter, for a node that the leader does not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relayed_summary: Option<Summary>,
+    /// The heartbeat whose reports of groups the answering node has, without changes.
+    pub led_as_in: Option<u64>,
     /// Milliseconds for which the answering node needs no further heartbeat.
     pub pause_ms: u16,
     /// Why the sender must end, if it must.

@@ -16,7 +16,7 @@
 //! - The silence of a node counts from when this node became the leader at the earliest.
 //! - A drained node stays until an operator removes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ use crate::tasks::spawn;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Shortest interval between two looks.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// If nothing has changed, a look is repeated after this time for each group.
+const PAUSE_PER_GROUP: Duration = Duration::from_millis(4);
 /// How long a shard is left alone after a failed step.
 const REST: Duration = Duration::from_secs(2);
 /// A node that is back gets leaderships for balance only after this time.
@@ -66,6 +68,17 @@ struct MetaLeadership {
     /// The last election that was not ordered, or the election of this node.
     elected: Instant,
     usage: UsageWatch,
+    /// What the last look has seen, and when, if it found nothing to do.
+    settled: Option<(Inputs, Instant)>,
+}
+
+/// What a look depends on, apart from the time and the settings.
+#[derive(PartialEq)]
+struct Inputs {
+    epoch: u64,
+    revision: u64,
+    silent_nodes: BTreeSet<NodeId>,
+    away: usize,
 }
 
 /// The last report of each shard, and the leader that sent it.
@@ -118,6 +131,7 @@ impl Reconciler {
                     ordered: BTreeMap::new(),
                     elected: Instant::now(),
                     usage: UsageWatch::default(),
+                    settled: None,
                 }),
             };
             for _ in 0..STEPS {
@@ -220,15 +234,21 @@ impl MetaLeadership {
 
     async fn look(&mut self, member: &Arc<Member>) -> Result<Look, NodeError> {
         let now = Instant::now();
-        self.note_elections(&member.known().leaders, now);
         self.away().retain(|_, until| until.is_none_or(|until| until > now));
         let Some(topology) = member.topology() else { return Ok(Look::Nothing) };
+        let inputs = self.inputs(member, &topology);
+        let policy = member.context.host.policy();
+        let pause = (PAUSE_PER_GROUP * topology.groups().len() as u32).min(policy.sample_interval);
+        self.settled.take_if(|(seen, at)| *seen != inputs || now >= *at + pause);
+        if self.settled.is_some() {
+            return Ok(Look::Nothing);
+        }
+        self.note_elections(&member.known().leaders, now);
         if let Some(change) = moved(member, &topology) {
             member.meta.log(&change).await?;
             return Ok(Look::Again);
         }
         let (mut observed, seen) = self.observe(member, &topology);
-        let policy = member.context.host.policy();
         let usages =
             seen.iter().filter_map(|(shard, (_, led))| Some((*shard, led.usage?))).collect();
         let changes = self.usage.changes(&topology, &usages, &policy);
@@ -243,6 +263,7 @@ impl MetaLeadership {
         }
         observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
         let Some(step) = next_step(&topology, &observed, Limits::default()) else {
+            self.settled = Some((inputs, now));
             return Ok(Look::Nothing);
         };
         match step {
@@ -260,6 +281,13 @@ impl MetaLeadership {
             }
         }
         Ok(Look::Again)
+    }
+
+    fn inputs(&self, member: &Member, topology: &Topology) -> Inputs {
+        let away = self.away().len();
+        let known = member.known();
+        let (revision, silent_nodes) = (known.last_seen.revision(), known.silent_nodes.clone());
+        Inputs { epoch: topology.epoch().0, revision, silent_nodes, away }
     }
 
     /// Detects new leaders that were not ordered: a node died, stopped, or was cut off.

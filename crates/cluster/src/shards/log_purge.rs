@@ -29,6 +29,7 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
 use super::missed_entries::{Allowance, CHEAP_FOR_NODE, Missed};
+use crate::idle_watch::IdleWatch;
 use crate::lifetime::Lifetime;
 use crate::node::NodeContext;
 use crate::tasks::{all, spawn};
@@ -127,9 +128,11 @@ impl LogPurger {
     }
 
     pub(crate) async fn run(mut self) {
+        let mut idle = IdleWatch::default();
         while !self.lifetime.is_stopping() {
             self.lifetime.rest(INTERVAL).await;
-            if !self.lifetime.is_stopping() {
+            let limits = (self.context.host.policy().log_keep, self.context.store.fullness());
+            if !self.lifetime.is_stopping() && idle.is_due(&self.node, limits) {
                 self.purge_once().await;
             }
         }

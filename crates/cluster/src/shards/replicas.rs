@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::health::local::Liveness;
+use crate::idle_watch::IdleWatch;
 use crate::member::Member;
 use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
@@ -75,10 +76,13 @@ impl ReplicaMaintainer {
 
     pub(crate) async fn run(self) {
         let mut epoch = self.member.knowledge.epoch.subscribe();
+        let mut idle = IdleWatch::default();
         while !self.member.lifetime.is_stopping() {
-            epoch.borrow_and_update();
+            let newest = *epoch.borrow_and_update();
             self.clear_left_behind().await;
-            if let Some(topology) = self.member.topology() {
+            if let Some(topology) = self.member.topology()
+                && idle.is_due(&self.member.node, newest)
+            {
                 self.apply_topology(&topology).await;
             }
             let mut stopping = self.member.lifetime.stopping.subscribe();

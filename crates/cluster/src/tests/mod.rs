@@ -4,6 +4,7 @@ mod assessment;
 mod founding;
 mod growth;
 mod harness;
+mod idle;
 mod lives;
 mod refusals;
 mod world;
