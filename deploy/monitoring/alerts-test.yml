@@ -252,6 +252,22 @@ tests:
             exp_annotations:
               summary: "a has found corrupt records"
               description: "The node repairs them from other replicas. Check its disk."
+  - name: ReplicasDiffer
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_outvoted_replicas_total{job="aryavarth",instance="a"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_outvoted_replicas_total{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthReplicasDiffer, eval_time: 9m}
+      - alertname: AryavarthReplicasDiffer
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a has found a replica that differs"
+              description: "Its log names the node, which is repaired. Check the memory and the disk there."
   - name: ClockWrong
     interval: 1m
     input_series:

@@ -108,6 +108,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found corrupt records"
           description: "The node repairs them from other replicas. Check its disk."
+      - alert: AryavarthReplicasDiffer
+        expr: increase(aryavarth_outvoted_replicas_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a replica that differs"
+          description: "Its log names the node, which is repaired. Check the memory and the disk there."
       - alert: AryavarthClockWrong
         expr: abs(aryavarth_cluster_clock_offset_seconds) > 1
         for: 5m

@@ -123,17 +123,10 @@ impl Clustered {
         })
     }
 
-    /// Reports that the disk could not return a record.
-    pub fn note_unreadable(&self) {
+    /// Reports the error of a read, so that a corrupt record is repaired at once.
+    pub fn note_failed_read(&self, error: &aryavarth::Error) {
         if let Some(member) = self.member() {
-            member.corruption.note_unreadable();
-        }
-    }
-
-    /// Reports that the record of `key` is corrupt, so that it is repaired from other replicas.
-    pub fn note_corruption(&self, key: &[u8]) {
-        if let Some(member) = self.member() {
-            member.corruption.note_corruption(key);
+            member.corruption.note_failed_read(error);
         }
     }
 }

@@ -28,9 +28,6 @@ pub trait Host: Send + Sync + 'static {
     /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
 
-    /// Sends a request to the leader of a shard. The request may be executed twice.
-    fn ask_leader(&self, shard: ShardId, request: Vec<u8>) -> Later<Vec<u8>>;
-
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;
 

@@ -44,12 +44,16 @@ use crate::placement::reconciler::Reconciler;
 use crate::recovery::exclusion;
 use crate::recovery::fencing::Fencer;
 use crate::repair::RepairCounts;
+use crate::repair::Repairs;
+use crate::repair::comparison::Comparer;
+use crate::repair::differences::Differences;
 use crate::repair::quarantine::Quarantiner;
+use crate::repair::repairer::Repairer;
 use crate::repair::replacement_request::ReplacementSeeker;
 use crate::repair::reports::CorruptionReports;
 use crate::repair::rollback::{self, LogPositions, RollbackDetector};
 use crate::repair::scrub::Scrubber;
-use crate::repair::{Repairer, Repairs};
+use crate::repair::sessions::Sessions;
 use crate::reserved;
 use crate::shards::follower_reads::FollowerReads;
 use crate::shards::log_purge::LogPurger;
@@ -80,6 +84,8 @@ pub struct Member {
     pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) corruption: Arc<CorruptionReports>,
+    pub(crate) differences: Differences,
+    pub(crate) sessions: Sessions,
     pub(crate) rollback: Arc<RollbackDetector>,
     pub(crate) finalizer: Arc<Finalizer>,
     pub(crate) follower_reads: Arc<FollowerReads>,
@@ -202,6 +208,8 @@ impl Member {
             heartbeats: Arc::new(Heartbeats::new(run, meta_term_at_start)),
             transfers: Arc::new(Transfers::new(&context, &node, &clocks, fitness)),
             corruption: Arc::new(corruption),
+            differences: Differences::read(&context, identity.node),
+            sessions: Sessions::default(),
             rollback: Arc::new(rollback),
             finalizer: Arc::new(Finalizer::new(&context, &knowledge, &meta, &peers)),
             follower_reads: Arc::new(FollowerReads::new(&context, &node, &knowledge, &peers)),
@@ -252,7 +260,8 @@ impl Member {
         spawn(FitnessWatcher::new(lifetime, health, transfers).run());
         spawn(PacketLossWatcher::new(lifetime, node, knowledge, peers, health).run());
         spawn(Scrubber::new(lifetime, context, repairs, corruption).run());
-        spawn(Repairer::new(lifetime, context, node, repairs, corruption, transfers).run());
+        spawn(Repairer::new(self).run());
+        spawn(Comparer::new(self).run());
         spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
         spawn(ReplacementSeeker::new(self).run());
         spawn(Reconciler::new(self).run());
@@ -381,7 +390,7 @@ fn observed_store(
     let measured = Arc::clone(disk_speed);
     EngineStore::new(context.store.clone(), reserved::owner(Arc::clone(context.shards.slots())))
         .with_sections(reserved::section_of, reserved::sections(Arc::clone(context.shards.slots())))
-        .with_alarm(Arc::new(move |error, by| alarm.note_met(error, by)))
+        .with_alarm(Arc::new(move || alarm.look()))
         .with_observer(Arc::new(move |took, outcome| {
             measured.note(Instant::now(), took);
             host.note_sync(took, outcome);

@@ -84,6 +84,12 @@ pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Re
     store.keyspace(CHANGES.name, known.kind)?.contains(changes_head(shard))
 }
 
+/// Whether each replica writes this key by itself, and can do without it.
+pub(crate) fn is_local(key: &[u8]) -> bool {
+    split::shard_of(key)
+        .is_some_and(|shard| key == split::bookmark_key(shard) || key == split::horizon_key(shard))
+}
+
 /// The reserved keys that a shard may have in the default keyspace.
 pub fn keys_of(shard: ShardId) -> [Vec<u8>; 5] {
     [clock_key, split::split_key, split::born_key, split::bookmark_key, split::horizon_key]

@@ -29,6 +29,9 @@ pub enum Error {
     /// The entry may or may not be committed. Read before writing it again.
     #[error("outcome unknown: {cause}")]
     Unknown { cause: &'static str },
+    /// Nothing was proposed. Read the keys again.
+    #[error("a watched key was written")]
+    Written,
     /// Retry the read.
     #[error("timeout: no majority confirmed that this node leads the shard")]
     Timeout,

@@ -53,7 +53,7 @@ use aryavarth_topology::effects;
 
 pub use self::log::entry_log;
 
-pub use engine::{Alarm, EngineStore, FoundBy, Owner, Sections};
+pub use engine::{Alarm, EngineStore, Owner, Sections};
 pub use entry_log::{EntryId, EntryIndex, EntryLog, ShardId, Term};
 pub use error::{Error, Leader, Result};
 pub use network::join_request::{JoinRequest, send_join_request};
@@ -63,9 +63,11 @@ pub use network::probe::ProbeListener;
 pub use node::{Node, NodeConfig};
 pub use raft::apply_gate::RecordsLock;
 pub use raft::backpressure::Backpressure;
+pub use raft::group::key_watch::{KeyWatch, Unwritten};
 pub use raft::group::{Basis, Chain, Group, ReadPolicy};
 pub use raft::idle::IdlePeriod;
 pub use raft::lease::Lease;
+pub use raft::marks::Mark;
 pub use raft::status::{GroupStatus, Leadership, MemberRole, MemberStatus, Role};
 pub use raft::timing::{Timeout, Timing};
 pub use runtime::{Moment, blocking, in_place};

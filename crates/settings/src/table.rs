@@ -253,7 +253,7 @@ settings! {
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// Most entries that a Raft log keeps for a follower, while a snapshot would be larger
         "raft-log-keep" raft_log_keep: u32 = 100_000_000, [0, 100_000_000] "entries", Live;
-        /// Time in which a node checks all its records for corruption once; 0s for never
+        /// Time in which a node checks all records, and compares replicas; 0s for never
         "scrub-period" scrub_period: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// What a node does if it cannot repair a corrupt store in place: replace (it becomes a new

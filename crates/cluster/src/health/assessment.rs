@@ -20,6 +20,7 @@ use aryavarth_topology::{
 use crate::clock::shared_clock::Offset;
 use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::peers::messages::{Heartbeat, LeaderReport};
+use crate::repair::differences::Difference;
 use crate::status::{
     Condition, Copies, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
 };
@@ -156,6 +157,7 @@ impl Evidence<'_> {
         problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
+        problems.extend(self.differing_replicas());
         problems.extend(self.clock_problems());
         problems.extend(self.slow_disks());
         problems.extend(self.want_of_nodes(&copies));
@@ -377,6 +379,36 @@ format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
             ),
             action: Some("check the network between the two".to_owned()),
         }));
+        problems
+    }
+
+    /// What comparisons of replicas have found.
+    fn differing_replicas(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let mut disputed = BTreeSet::new();
+        for (node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
+            let with = |kind: Difference| {
+                heartbeat
+                    .differences
+                    .iter()
+                    .filter(move |it| *it.1 == kind)
+                    .map(|it| ShardId(*it.0))
+            };
+            disputed.extend(with(Difference::Disputed));
+            let odd = Vec::from_iter(with(Difference::Odd));
+            if !odd.is_empty() {
+                let what =
+                    format!("{}: differs from the majority in {}", self.name(*node), all(&odd));
+                let action = "it is being repaired; check its memory and its disk";
+                problems.push(Problem { what, action: Some(action.to_owned()) });
+            }
+        }
+        if !disputed.is_empty() {
+            let shards = all(&Vec::from_iter(disputed));
+            let what = format!("{shards}: the copies differ, and no majority agrees");
+            let action = "start all nodes; then write or delete the key that their logs name";
+            problems.push(Problem { what, action: Some(action.to_owned()) });
+        }
         problems
     }
 

@@ -80,7 +80,10 @@ impl LocalHealth {
             clock_wrong: self.shared_clock.reading().is_wrong(),
             loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
             disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
-            blocked: blocked.map(|group| group.shard().0).collect(),
+            blocked: blocked
+                .map(|group| group.shard().0)
+                .chain(self.context.shards.odd())
+                .collect(),
             slow_sync_ms: self.slow_sync_ms(),
         }
     }

@@ -154,6 +154,7 @@ impl HeartbeatSender {
             led: Vec::new(),
             led_as_in: None,
             blocked,
+            differences: self.member.differences.all(),
             disk_full,
             slow_sync_ms,
             loses_large_packets: self.member.health.loses_large_packets(),

@@ -45,7 +45,7 @@ pub(crate) enum Unfit {
     PacketsLost,
     #[error("it is about to stop")]
     Leaving,
-    #[error("it cannot apply an entry of the shard")]
+    #[error("its replica is being repaired")]
     Blocked,
     #[error("its disk is slow")]
     DiskSlow,

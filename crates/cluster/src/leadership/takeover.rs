@@ -3,7 +3,7 @@
 //! ```text
 //!  elected ─▶ take over (`clock/time_marks.rs`) ─▶ answers
 //!                  │ a record that it needs is corrupt here
-//!                  └─▶ another node leads, and this one asks to be replaced (`repair/replacement_request.rs`)
+//!                  └─▶ another node leads, and the record is repaired (`repair/`)
 //! ```
 
 use std::collections::BTreeSet;
@@ -150,10 +150,8 @@ impl TimeMarkKeeper {
 
     fn note_refusal(&self, shard: ShardId, why: &NodeError) {
         tracing::error!(%shard, error = %why, "shard cannot be led here: transferring leadership");
-        if let NodeError::Store(corruption) = why
-            && (corruption.is_corruption() || corruption.is_unreadable())
-        {
-            self.corruption.want_replacement(corruption);
+        if let NodeError::Store(error) = why {
+            self.corruption.note_failed_read(error);
         }
     }
 

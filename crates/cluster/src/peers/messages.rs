@@ -3,6 +3,7 @@
 //! ```text
 //!  'J' then JSON            requests and responses of nodes
 //!  'R' then version, bytes  forwarded requests of a client
+//!  'P' then JSON, records   comparison and repair of replicas (`repair/messages.rs`)
 //! ```
 //!
 //! The response to forwarded requests is their replies; or [`PeerResponse::Later`], if they had no
@@ -28,6 +29,7 @@ use crate::clock::shared_clock::ClockReading;
 use crate::error::NodeError;
 use crate::heartbeat::Digests;
 use crate::recovery;
+use crate::repair::differences::Difference;
 use crate::repair::rollback::Progress;
 use crate::status::{Missing, Summary};
 
@@ -182,7 +184,7 @@ pub struct Health {
     pub clock_wrong: bool,
     /// Also true while that is in doubt.
     pub loses_large_packets: bool,
-    /// Shards with an entry that the node cannot apply.
+    /// Shards with an entry that the node cannot apply, or with an odd replica.
     pub blocked: BTreeSet<u16>,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
     pub slow_sync_ms: u64,
@@ -219,8 +221,10 @@ pub struct Heartbeat {
     /// If present, `led` is left out: it is the same as in the heartbeat with this number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub led_as_in: Option<u64>,
-    /// Shards that it should not lead: it cannot apply an entry.
+    /// Shards that it should not lead: it cannot apply an entry, or its replica is odd.
     pub blocked: BTreeSet<u16>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub differences: BTreeMap<u16, Difference>,
     /// Whether its disk is full.
     pub disk_full: bool,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.

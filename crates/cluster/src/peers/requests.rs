@@ -19,6 +19,7 @@ use crate::peers::messages::{
 };
 use crate::placement::orders;
 use crate::recovery::{self, exclusion, fencing};
+use crate::repair::messages::{self as repair_messages, REPAIR_REQUEST};
 use crate::repair::replacement_request;
 
 /// Timeout of a request that the other node can answer at once.
@@ -57,6 +58,9 @@ impl PeerHandler for PeerRequestHandler {
         };
         if member.node.roster().is_excluded(from) {
             return Box::pin(std::future::ready(exclusion::answer(from, &body)));
+        }
+        if body.first() == Some(&REPAIR_REQUEST) {
+            return repair_messages::answer(member, body);
         }
         if body.first() == Some(&CLIENT_REQUESTS) {
             return member.context.host.answer(from, body.slice(1..));

@@ -40,16 +40,12 @@ impl CorruptionReports {
         }
     }
 
-    /// Reports that a read found a corrupt record.
-    pub(crate) fn note_corruption(&self, key: &[u8]) {
-        if self.repairs.note(key) {
-            tracing::error!("corrupt record found by a read; repairing it from another replica");
-        }
-    }
-
-    /// Reports that a record could not be read. A part of the disk may be bad.
-    pub(crate) fn note_unreadable(&self) {
-        if !self.waits_to_be_replaced() {
+    /// Reports the error of a read. Corruption is repaired without this, but later.
+    pub(crate) fn note_failed_read(&self, error: &Error) {
+        if error.is_corruption() {
+            self.repairs.repair_now();
+        } else if error.is_unreadable() && !self.waits_to_be_replaced() {
+            // The device may read it the next time. The scrub finds out.
             self.repairs.look();
         }
     }
@@ -70,13 +66,6 @@ impl CorruptionReports {
             self.repairs.quarantine_wanted.notify_one();
         }
         is_new
-    }
-
-    /// Asks for a replacement because corruption hides unknown keys. Until then the store can be
-    /// reopened: the index has the key, and a start need not read the record.
-    pub(crate) fn want_replacement(&self, corruption: &Error) {
-        self.quarantine_later(corruption);
-        self.ask_for_replacement(corruption);
     }
 
     /// Asks for a replacement because corruption cannot be repaired in place.

@@ -12,7 +12,6 @@ use crate::lifetime::Lifetime;
 use crate::node::NodeContext;
 use crate::repair::Repairs;
 use crate::repair::reports::CorruptionReports;
-use crate::reserved;
 use crate::tasks::blocking;
 
 /// Bytes read in one step.
@@ -100,10 +99,6 @@ impl Scrubber {
     async fn scrub_all(&self) -> Result<(), NodeError> {
         let mut scrub = self.context.store.begin_scrub()?;
         while scrub.left() > 0 && !self.lifetime.is_stopping() {
-            // Reported without waiting for the end of the scrub.
-            if let Some(corruption) = self.repairs.take_blocking() {
-                self.corruption.ask_for_replacement(&corruption);
-            }
             scrub = self.scrub_step(scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
         }
@@ -131,7 +126,7 @@ impl Scrubber {
             // It is unknown which keys were there.
             if error.is_unreadable() {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.corruption.want_replacement(&error);
+                self.corruption.ask_for_replacement(&error);
             }
         }
         Ok(scrub)
@@ -139,17 +134,8 @@ impl Scrubber {
 
     fn take_note(&self, place: CorruptPlace) {
         match place.content {
-            CorruptContent::Key(key) if !reserved::is_reserved(&key) => {
-                if self.repairs.note(&key) {
-                    tracing::error!(
-                        error = place.error.place(),
-                        "corrupt record found by a scrub; repairing it from another replica"
-                    );
-                }
-            }
             CorruptContent::Key(_) | CorruptContent::KeyIn(..) | CorruptContent::UnknownKey => {
-                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.corruption.want_replacement(&place.error);
+                self.repairs.repair_now();
             }
             CorruptContent::SegmentHeader => {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);

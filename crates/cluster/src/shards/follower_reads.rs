@@ -56,6 +56,9 @@ impl FollowerReads {
     pub(crate) async fn catch_up(&self, shard: ShardId) -> Result<(), NodeError> {
         let group = self.node.group(shard)?;
         let leader = self.knowledge.leader_of(shard).ok_or(NodeError::NoLeader)?;
+        if self.context.shards.of(shard).is_odd() {
+            return Err(NodeError::Later("the replica is being repaired".to_owned()));
+        }
         let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
         let snapshots = group.snapshots().ok_or_else(coming_in)?;
         let asked = clock::monotonic();

@@ -20,6 +20,7 @@ use parking_lot::RwLock;
 
 use crate::Slots;
 use crate::clock;
+use crate::repair::differences::Difference;
 
 /// What this node may do for a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,7 @@ pub struct LocalShard {
     /// Number of transfers and splits for which writes wait.
     closed: AtomicU64,
     barred: AtomicBool,
+    odd: AtomicBool,
     fresh: RwLock<Option<Fresh>>,
     /// The term in which this node has taken over the shard (`clock/time_marks.rs`).
     ready: AtomicU64,
@@ -104,7 +106,7 @@ impl LocalShard {
 
     #[inline]
     fn lease_of(&self, group: &Group) -> Option<Lease> {
-        if self.is_barred() {
+        if self.is_barred() || self.is_odd() {
             return None;
         }
         group.lease().filter(|lease| lease.term.0 == self.ready.load(Ordering::Acquire))
@@ -151,10 +153,20 @@ impl LocalShard {
 
     /// The maximum age of this replica's data, if known.
     pub fn age(&self) -> Option<Duration> {
-        let fresh = (*self.fresh.read())?;
+        let fresh = (*self.fresh.read()).filter(|_| !self.is_odd())?;
         let group = self.group.read();
         let snapshots = group.as_ref().map_or(Some(0), Group::snapshots);
         (Some(fresh.snapshots) == snapshots).then(|| clock::monotonic().saturating_sub(fresh.as_of))
+    }
+
+    /// Whether the replica differed from the majority, and must answer no client.
+    #[inline]
+    pub(crate) fn is_odd(&self) -> bool {
+        self.odd.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_difference(&self, difference: Option<Difference>) {
+        self.odd.store(difference == Some(Difference::Odd), Ordering::Release);
     }
 
     /// Whether a snapshot is being received.
@@ -249,6 +261,12 @@ impl LocalShards {
     pub fn led(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.slots.map().into_iter().flat_map(ShardMap::shards);
         shards.filter(|shard| self.of(*shard).lease().is_some())
+    }
+
+    /// The numbers of the shards whose replicas here are [odd](LocalShard::is_odd).
+    pub(crate) fn odd(&self) -> impl Iterator<Item = u16> + '_ {
+        let most = self.slots.most().map_or(0, |most| most.get());
+        (META_GROUP.0..=most).filter(|number| self.of(ShardId(*number)).is_odd())
     }
 
     /// All groups with a replica here, the meta group first.

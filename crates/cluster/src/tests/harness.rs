@@ -60,10 +60,6 @@ impl Host for FakeHost {
         None
     }
 
-    fn ask_leader(&self, _shard: ShardId, _request: Vec<u8>) -> Later<Vec<u8>> {
-        Box::pin(std::future::ready(b"-CLUSTERDOWN There are no clients here".to_vec()))
-    }
-
     fn restricts_clients(&self) -> bool {
         false
     }

@@ -72,7 +72,7 @@ fn purge(running: &Running, shard: ShardId) {
 }
 
 #[test]
-fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
+fn a_node_with_a_corrupt_topology_record_restarts_and_repairs_it() {
     let world = World::new();
     let _entered = world.enter();
     let mut places = three(&world);
@@ -83,8 +83,8 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
     let store = rot(&places[2], TOPOLOGY);
     let running = places[2].start_on(store, Start::Resume).unwrap();
     assert_eq!(running.topology().nodes().len(), topology.nodes().len());
-    running.member().corruption.repairs.look();
-    world.eventually("it is replaced", || places[2].running().ended());
+    world.eventually("it is repaired", || places[2].running().store.get(TOPOLOGY).ok()?);
+    assert!(!places[2].running().member().corruption.waits_to_be_replaced());
 }
 
 #[test]
@@ -150,7 +150,10 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     });
     let serves = world.eventually("another node leads", || leader(&places));
     assert_ne!(serves, corrupt);
-    world.eventually("it is replaced", || places[corrupt].running().ended());
+    world.eventually("it is repaired", || {
+        places[corrupt].running().store.get(clock_key(shard)).ok()?
+    });
+    assert!(!places[corrupt].running().member().corruption.waits_to_be_replaced());
 }
 
 #[test]

@@ -464,12 +464,7 @@ impl<'c, 's> Context<'c, 's> {
         };
         found.map(Option::flatten).map_err(|error| {
             if let Some(cluster) = &self.access.data.cluster {
-                let is_repairable = self.access.keyspace.number() == KeyspaceNumber::DEFAULT;
-                if error.is_corruption() && is_repairable {
-                    cluster.note_corruption(key);
-                } else if error.is_corruption() || error.is_unreadable() {
-                    cluster.note_unreadable();
-                }
+                cluster.note_failed_read(&error);
             }
             error.into()
         })
@@ -478,11 +473,8 @@ impl<'c, 's> Context<'c, 's> {
     /// The error for an element of a large collection that cannot be read. The node notes that.
     #[cold]
     pub(crate) fn unreadable_element(&self, error: aryavarth::Error) -> CommandError {
-        if let Some(cluster) = &self.access.data.cluster
-            && (error.is_corruption() || error.is_unreadable())
-        {
-            // The scrub that begins finds out what has to be repaired.
-            cluster.note_unreadable();
+        if let Some(cluster) = &self.access.data.cluster {
+            cluster.note_failed_read(&error);
         }
         error.into()
     }

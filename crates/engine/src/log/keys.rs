@@ -27,7 +27,9 @@ impl Records for LogKeys<'_> {
 
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T> {
         let segment = self.segment(location);
-        segment.record(self.guard, location.offset(), |_, record| read(record.key))
+        segment
+            .record(self.guard, location.offset(), |_, record| read(record.key))
+            .or_else(|error| Ok(read(&segment.corrupt.key_despite(location.offset(), error)?)))
     }
 
     fn announce(&self, locations: impl Iterator<Item = Location>) {

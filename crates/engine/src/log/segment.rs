@@ -7,6 +7,7 @@
 //! - `stale + tombstones ≤ end - HEADER_LENGTH`, up to what an unclean stop left uncounted.
 
 mod cached;
+mod corrupt;
 mod header;
 mod mapped;
 mod read;
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 pub(super) use self::cached::{Admission, PAGE};
+use self::corrupt::CorruptRecords;
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
 pub use self::mapped::{GROUP, MappedRecords};
 pub use self::read::Found;
@@ -47,6 +49,7 @@ pub struct Segment {
     /// Until when the change stream needs the sealed segment, by the monotonic clock.
     pub kept_until: OnceLock<Duration>,
     pub sections: SectionIndex,
+    pub corrupt: CorruptRecords,
     /// Set before a compressed record can be read.
     pub dictionary: OnceLock<Arc<Dictionary>>,
     /// Whether a sample has shown that compression would save too little.
@@ -122,6 +125,7 @@ impl Segment {
             capacity,
             kept_until: OnceLock::new(),
             sections: SectionIndex::default(),
+            corrupt: CorruptRecords::default(),
             dictionary: OnceLock::new(),
             is_incompressible: AtomicBool::new(false),
             file: Published::new(file),

@@ -10,7 +10,7 @@ use crate::compaction::{Compacted, Progress};
 use crate::disk::{Disk, DiskLock};
 use crate::error::{Error, Result};
 use crate::expiry::{self, Removal};
-use crate::ids::{Sequence, ShardId, UnixMillis};
+use crate::ids::{KeyspaceNumber, Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
@@ -333,6 +333,21 @@ impl KvStore {
     /// [`Error::Closed`], [`Error::Io`].
     pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
         scrub::repair_record(self.contents(), corruption, key, value)
+    }
+
+    /// Passes the entry of a key in any keyspace to `take`, which may be called twice.
+    ///
+    /// # Errors
+    /// Those of [`get`](Keyspace::get), and [`Error::NoKeyspace`].
+    pub fn read_in<R>(
+        &self,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+        mut take: impl FnMut(EntryRef<'_>) -> R,
+    ) -> Result<Option<R>> {
+        let guard = pin();
+        let keyspace = self.contents().keyspace(keyspace, &guard)?;
+        self.contents().read(keyspace, key, |record| take(EntryRef::of(record)))
     }
 
     /// Whether a corrupt record was found whose key cannot be determined, since the store was

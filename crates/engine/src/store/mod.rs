@@ -13,6 +13,8 @@ pub mod compressed;
 pub mod conditional;
 pub mod contents;
 pub mod core;
+#[cfg(feature = "server")]
+pub mod corrupt_keys;
 pub mod deadline;
 pub mod export;
 #[cfg(feature = "server")]

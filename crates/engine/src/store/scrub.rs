@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A record whose key can still be read is replaced by writing the key again. If the key cannot be
-//! read, the record might belong to many keys, and blocks all of them. Then only a rebuild of the
-//! store helps.
+//! read, the record might belong to many keys, and blocks all of them. Then it must be identified
+//! first (`corrupt_keys.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -36,6 +36,11 @@ impl EngineStore {
         Ok((!is_in_log && !self.has_applied(shard, horizon)).then_some(horizon))
     }
 
+    /// Whether the records of a replica are exactly those after its last applied entry.
+    pub fn is_of_one_moment(&self, shard: ShardId) -> bool {
+        self.horizon(shard).is_none_or(|horizon| self.has_applied(shard, horizon))
+    }
+
     /// `None` also if it cannot be read.
     fn horizon(&self, shard: ShardId) -> Option<EntryId> {
         decode(&self.store.get(horizon_key(shard)).ok()??)

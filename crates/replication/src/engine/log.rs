@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use aryavarth::{ReplicatedLog, Result, WriteBatch};
 
+use super::EngineStore;
 #[cfg(feature = "simulation")]
 use super::planted;
-use super::{EngineStore, FoundBy};
 use crate::entry_log::{EntryId, EntryIndex, EntryLog, LoggedEntry, NewEntry, ReplicatedState};
 use crate::store::NodeStore;
 
@@ -65,11 +65,8 @@ impl EntryLog for EngineLog {
     fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let knew = self.hides_keys();
         let applied = self.log.apply(up_to);
-        if let Err(error) = &applied
-            && !knew
-            && self.hides_keys()
-        {
-            self.store.raise_alarm(error, FoundBy::Applying);
+        if applied.is_err() && !knew && self.hides_keys() {
+            self.store.raise_alarm();
         }
         applied?;
         self.store.remove_passed_horizon(self.log.shard());

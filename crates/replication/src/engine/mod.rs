@@ -57,16 +57,7 @@ pub type Sections = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Vec<Range<u16>> +
 const SCANNED_AT_ONCE: u64 = 1 << 20;
 
 /// Called when corruption is found.
-pub type Alarm = Arc<dyn Fn(&Error, FoundBy) + Send + Sync>;
-
-/// The operation that found corruption.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FoundBy {
-    /// A snapshot, its installation, a split or the removal of a replica.
-    Copying,
-    /// Applying an entry, which fails on this node.
-    Applying,
-}
+pub type Alarm = Arc<dyn Fn() + Send + Sync>;
 
 /// Called after each sync with its duration and result.
 pub type SyncObserver = Arc<dyn Fn(Duration, &Result<()>) + Send + Sync>;
@@ -187,7 +178,7 @@ impl EngineStore {
     ) -> Result<()> {
         let into = match split::split_off(&self.store, shard) {
             Err(error) if error.is_corruption() || error.is_unreadable() => {
-                self.raise_alarm(&error, FoundBy::Copying);
+                self.raise_alarm();
                 return Ok(());
             }
             into => into?,
@@ -212,8 +203,8 @@ impl EngineStore {
         self.store.left_behind()
     }
 
-    fn raise_alarm(&self, error: &Error, by: FoundBy) {
-        self.alarm.iter().for_each(|alarm| alarm(error, by));
+    fn raise_alarm(&self) {
+        self.alarm.iter().for_each(|alarm| alarm());
     }
 
     fn empty(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
@@ -288,7 +279,7 @@ impl EngineStore {
         if let Err(error) = &status
             && error.is_corruption()
         {
-            self.raise_alarm(error, FoundBy::Copying);
+            self.raise_alarm();
         }
         status
     }

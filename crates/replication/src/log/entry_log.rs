@@ -82,7 +82,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn check_room(&self, effects: &WriteBatch) -> Result<()>;
 
     /// Whether corrupt places in the store may contain the current values of keys. Then an entry
-    /// may fail to apply on this node only, until the node is replaced.
+    /// may fail to apply on this node only, until the keys are identified.
     fn hides_keys(&self) -> bool;
 
     /// Whether the store is larger than its memory, so that applying an entry may wait for the disk.

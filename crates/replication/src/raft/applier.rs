@@ -15,6 +15,7 @@ use crate::entry_log::EntryIndex;
 use crate::error::Result;
 use crate::raft::delays;
 use crate::raft::group::Group;
+use crate::raft::marks::Marks;
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::state::State;
 use crate::raft::stepping_down::step_down;
@@ -39,7 +40,7 @@ pub(crate) fn start(replica: &Arc<Replica>) {
 async fn run(replica: &Arc<Replica>) -> Result<()> {
     let mut handover: Option<JoinHandle<()>> = None;
     while !replica.gate.is_sealed() {
-        let next = begin_step(&mut replica.state());
+        let next = begin_step(&mut replica.state(), &replica.marks);
         #[cfg_attr(
             not(feature = "simulation"),
             expect(unused_variables, reason = "for slow disks")
@@ -56,6 +57,7 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
             host.await_effects(effects).await;
         }
         replica.gate.apply(&replica.log, last, work).await?;
+        replica.marks.note_applied(replica, last);
         let is_late = replica.step(|state| {
             state.applied(last);
             is_late_leader(state, replica.timing)
@@ -76,9 +78,10 @@ fn is_late_leader(state: &State, timing: Timing) -> bool {
 }
 
 /// The entries to apply next, and the number of their effects.
-fn begin_step(state: &mut State) -> Option<(Range<EntryIndex>, u64)> {
+fn begin_step(state: &mut State, marks: &Marks) -> Option<(Range<EntryIndex>, u64)> {
     let start = state.raft.last_applied().map_or(0, |applied| applied.index.0 + 1);
     let end = (state.to_apply?.index.0 + 1).min(start + APPLIED_AT_ONCE);
+    let end = marks.limit(EntryIndex(start), EntryIndex(end)).0;
     (start < end).then(|| {
         let (last, effects) = state.backlog.begin_step(EntryIndex(end - 1), Moment::now());
         (EntryIndex(start)..last.next(), effects)

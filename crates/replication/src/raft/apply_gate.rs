@@ -122,8 +122,8 @@ impl Gate {
     /// see [`work_of`](crate::raft::entry::work_of).
     ///
     /// In a store with corrupt records, an entry may be impossible to apply. It is retried until
-    /// the node is replaced. Meanwhile the group still votes and stores entries, which other nodes
-    /// may need.
+    /// their keys are identified, or the node is replaced. Meanwhile the group still votes and stores
+    /// entries, which other nodes may need.
     pub async fn apply(
         &self,
         log: &Arc<dyn EntryLog>,

@@ -14,6 +14,7 @@
 //! | `writer.rs` | the task that writes the log and sends entries |
 //! | `applier.rs` | the task that applies committed entries |
 //! | `apply_gate.rs` | decides who may write a shard's records: committed entries or a snapshot |
+//! | `marks.rs` | entries at which all replicas pause, to compare their records |
 //! | `ticker.rs` | one timer for all groups of a node |
 //! | `idle.rs` | one table for the leases and promises of all idle groups |
 //! | `renewals.rs` | the heartbeats of idle groups, many in one request |
@@ -40,6 +41,7 @@ pub(crate) mod entry;
 pub(crate) mod group;
 pub(crate) mod idle;
 pub(crate) mod lease;
+pub(crate) mod marks;
 pub(crate) mod membership;
 pub(crate) mod needed;
 pub(crate) mod pledge;

@@ -27,6 +27,7 @@ use crate::raft::apply_gate::Gate;
 use crate::raft::entry::{Outgoing, Raft, Request};
 use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
+use crate::raft::marks::Marks;
 use crate::raft::needed::{self, Needed};
 use crate::raft::pledge;
 use crate::raft::state::{Actions, State};
@@ -78,6 +79,7 @@ pub(crate) struct Replica {
     pub store: Arc<dyn NodeStore>,
     pub cache: EntryCache,
     pub gate: Arc<Gate>,
+    pub marks: Marks,
     /// The promises of earlier replicas on this node.
     pub pledge: Pledge,
     pub transfers: Transfers,
@@ -118,6 +120,7 @@ impl Replica {
             store: Arc::clone(&context.store),
             cache: EntryCache::new(&context.caches),
             gate: Arc::default(),
+            marks: Marks::default(),
             transfers: Transfers::default(),
             needed: Needed::default(),
             lease,

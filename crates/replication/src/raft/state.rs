@@ -12,6 +12,7 @@ use crate::raft::delays::Delays;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::entry::{Outgoing, Raft, Write};
 use crate::raft::group::Chain;
+use crate::raft::group::key_watch::Unwritten;
 use crate::raft::needed;
 use crate::raft::replica::Respond;
 use crate::raft::status::{self, Leadership, Role};
@@ -35,6 +36,7 @@ pub(crate) struct State {
     pub to_apply: Option<EntryId>,
     /// The last chain of which a proposal was refused.
     pub broken_chain: Option<Chain>,
+    pub watched: Option<Unwritten>,
     pub disk_space: DiskSpace,
     pub backlog: BacklogMeter,
     pub delays: Delays,
@@ -75,6 +77,7 @@ impl State {
             writes: Vec::new(),
             to_apply: None,
             broken_chain: None,
+            watched: None,
             disk_space: DiskSpace::default(),
             backlog: BacklogMeter::default(),
             delays: Delays::default(),

@@ -162,6 +162,7 @@ impl Writer {
         if is_planted(Planted::AppliedBeforeCommitted) {
             self.replica.log.apply(last)?;
         }
+        self.replica.marks.note_appended(&entries);
         self.replica.cache.push(entries);
         Ok(())
     }

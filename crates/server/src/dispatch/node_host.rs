@@ -7,12 +7,12 @@ use aryavarth_cluster::{Host, Later, NodeError, Policy};
 use aryavarth_replication::Messages;
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
-use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId, Topology};
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
 use aryavarth_write_path::QueueId;
 use bytes::Bytes;
 
 use crate::cluster_wide::{adopt, compare};
-use crate::proxy::{ForwardedRequests, Harm, answer_peer_requests, forward, replicated};
+use crate::proxy::{answer_peer_requests, replicated};
 use crate::server::Server;
 
 pub(crate) struct ServerHost(pub Weak<Server>);
@@ -41,14 +41,6 @@ impl Host for ServerHost {
         let server = self.0.upgrade()?;
         let (cluster, replicated) = (server.cluster.as_deref()?, server.replicated.as_ref()?);
         replicated::accept_link(cluster, replicated, &server.workers, incoming)
-    }
-
-    fn ask_leader(&self, shard: ShardId, request: Vec<u8>) -> Later<Vec<u8>> {
-        let Some(server) = self.0.upgrade() else {
-            return Box::pin(std::future::ready(Vec::new()));
-        };
-        let forwarded = ForwardedRequests::of_node(Database::FIRST, Harm::None, request);
-        Box::pin(forward(server, shard, forwarded))
     }
 
     fn policy(&self) -> Policy {

@@ -21,13 +21,14 @@ const BACKUPS: &str = "backups";
 const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
-const OWN: [&str; 13] = [
+const OWN: [&str; 14] = [
     SEGMENTS,
     "logs",
     NODE_FILE,
     "cluster.topology",
     "cluster.marks",
     "cluster.lost",
+    "cluster.differences",
     "cluster.version",
     HANDOVER,
     found::MARK,

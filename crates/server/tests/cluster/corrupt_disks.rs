@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use aryavarth::{KvStore, WriteBatch};
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
@@ -71,6 +72,15 @@ fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
     file.write_all_at(&[byte[0] ^ 1], place).unwrap();
 }
 
+/// Gives a key another value on one node, with a valid checksum.
+fn forge(cluster: &mut TestCluster, node: usize, number: usize) {
+    cluster.stop(node);
+    let store = KvStore::open(cluster.store(node)).unwrap();
+    store.write_unsynced(WriteBatch::new().set(key(number), "forged")).unwrap();
+    store.close().unwrap();
+    cluster.run(node);
+}
+
 fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -106,9 +116,7 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
         match connection.ask(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
             // It came while the answer was on its way, which then was a redirect.
-            Reply::Bulk(bytes)
-                if cluster.has_said(leader, "corrupt record found by a read") > 0 =>
-            {
+            Reply::Bulk(bytes) if cluster.has_said(leader, "corrupt record found") > 0 => {
                 assert_eq!(bytes, value(7).as_bytes());
                 true
             }
@@ -130,12 +138,19 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     let mut cluster =
-        TestCluster::plan(3, 4).timeouts(Timeouts::Short).with(&["--scrub-period", "1s"]).begun();
+        TestCluster::plan(3, 4).timeouts(Timeouts::Short).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);
+    forge(&mut cluster, 2, KEYS);
     let load = Load::start(&cluster);
     load.await_more(200);
     cluster.allow_exit(2);
-    rot(&cluster, 2, &key(33));
+    // No other node has this key, and with two wrong bits no guess finds it.
+    rot(&cluster, 2, &key(KEYS));
+    rot(&cluster, 2, &key(KEYS)[1..]);
+    eventually(
+        "the corruption is not met",
+        || matches!(read(&cluster, 2, KEYS), Some(Reply::Error(it)) if it.starts_with("IOERR ")),
+    );
     assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
     assert!(cluster.has_said(2, "cannot be repaired in place") > 0, "{}", cluster.said(2));
     // With `on-damage = "stop"`, the node is what it was, and so is its store.
@@ -144,7 +159,7 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     stopped.allow_exit();
     let mut opens = false;
     eventually("it neither serves nor ends", || {
-        let reply = read(&cluster, 2, 33);
+        let reply = read(&cluster, 2, KEYS);
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
         // It ends if it ended before the corrupt place was moved out of the way of its next start.
@@ -185,5 +200,41 @@ fn the_only_replica_is_not_removed() {
         assert_eq!(said.contains("has the only replica"), settings[1] == "replace", "{said}");
         assert_eq!(std::fs::read(cluster.store(0).join("cluster.toml")).unwrap(), card);
         assert!(cluster.store(0).join("segments").exists());
+    }
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
+    let mut cluster =
+        TestCluster::plan(3, 1).timeouts(Timeouts::Medium).with(&["--scrub-period", "1s"]).begun();
+    let mut client = Client::new(cluster.addresses());
+    for number in 100..200 {
+        eventually("a field is not written", || {
+            matches!(
+                client.ask(&["HSET", "hash", &key(number), &value(number)]),
+                Outcome::Answered(Reply::Integer(_))
+            )
+        });
+    }
+    write(&cluster);
+    for (node, bytes) in [value(190), key(191), value(192)].iter().enumerate() {
+        rot(&cluster, node, bytes);
+    }
+    (0..3).for_each(|node| cluster.await_log(node, "corrupt record repaired", 1));
+    forge(&mut cluster, 1, 7);
+    cluster.await_log(1, "no more until all its records are compared", 1);
+    cluster.await_log(1, "as the other replicas again", 1);
+    for node in 0..3 {
+        await_read(&cluster, node);
+        let mut connection = Connection::open(cluster.address(node)).unwrap();
+        connection.ask(&["READONLY"]).unwrap();
+        for number in 190..193 {
+            eventually("a field is not repaired", || {
+                connection.ask(&["HGET", "hash", &key(number)]).unwrap()
+                    == Reply::Bulk(value(number).into_bytes())
+            });
+        }
+        assert_eq!(cluster.has_said(node, "asking the other nodes to replace"), 0);
     }
 }

@@ -11,6 +11,7 @@ use aryavarth_settings::{OnCorruption, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 use super::clients::Directory;
+use super::disk_corruption::check_alarms;
 use super::expiry::Clocks;
 use super::machine::{Environment, Machine, MachineId, Settings};
 use super::trace::{Events, Trace};
@@ -40,6 +41,8 @@ pub struct Cluster {
     pub factor: ReplicationFactor,
     /// Members with corrupt disks, and the nodes they were.
     pub corrupt: BTreeMap<MachineId, NodeId>,
+    /// Whether any disk was ever corrupt.
+    pub had_corruption: bool,
     pub directory: Directory,
     pub environment: Environment,
     pub clocks: Clocks,
@@ -80,6 +83,7 @@ impl Cluster {
             members: (1..=machines).map(MachineId).collect(),
             factor: ReplicationFactor::new(factor).expect("it is odd"),
             corrupt: BTreeMap::new(),
+            had_corruption: false,
             directory: Directory::default(),
             environment,
             clocks: Clocks::default(),
@@ -100,7 +104,7 @@ impl Cluster {
 
     /// Fails with the first violated guarantee.
     pub fn check(&self) -> Result<(), String> {
-        self.trace.found().map_or(Ok(()), Err)
+        self.trace.found().map_or_else(|| check_alarms(self), Err)
     }
 
     /// Waits without moving the wall clocks, then checks for a violated guarantee.

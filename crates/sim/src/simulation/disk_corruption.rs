@@ -10,10 +10,11 @@
 //! Never more machines at a time than the cluster can do without.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::SEGMENTS;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
+use aryavarth::{Effect, KvStore, SEGMENTS, WriteBatch};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, LONG, TICK};
@@ -61,6 +62,7 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
         if let Some(answered) = corrupt(machine.disk(), &mut cluster.random) {
             cluster.trace.note(format_args!("m{victim} {answered}"));
             cluster.corrupt.insert(victim, node);
+            cluster.had_corruption = true;
         }
     }
 }
@@ -159,4 +161,44 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
         Corruption::Unreadable => disk.break_media(path, sector, SECTOR),
     }
     Some(format!("bits flip: {corruption:?} at {place} of {used} in {}", path.display()))
+}
+
+/// No replica is accused of other records, and digests differ only where records cannot be read.
+pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
+    for (id, machine) in &cluster.machines {
+        let Some(member) = machine.process().and_then(|it| it.running.server.node()?.member())
+        else {
+            continue;
+        };
+        let counts = member.repair_counts();
+        if counts.outvoted.load(Ordering::Relaxed) > 0 {
+            return Err(format!("machine {id} has found a replica that differs"));
+        }
+        if counts.mismatches.load(Ordering::Relaxed) > 0 && !cluster.had_corruption {
+            return Err(format!("machine {id} has found digests that differ"));
+        }
+    }
+    Ok(())
+}
+
+/// See [`ScriptedCluster::forge`](super::ScriptedCluster::forge).
+pub fn forge(store: &KvStore, old: &str, new: Option<&str>) -> aryavarth::Result<()> {
+    let mut batch = WriteBatch::new();
+    for info in store.keyspaces() {
+        let keyspace = store.keyspace(&info.name, info.kind)?;
+        for entry in keyspace.iter() {
+            let entry = entry?;
+            let Some(start) = entry.value.strip_suffix(old.as_bytes()) else { continue };
+            let value = new.map(|new| [start, new.as_bytes()].concat());
+            let set = |value| Effect::Set { value, tag: entry.tag, expires_at: entry.expires_at };
+            batch
+                .in_keyspace(keyspace.number())
+                .push(&entry.key, value.as_deref().map_or(Effect::Remove, set));
+        }
+    }
+    if batch.is_empty() {
+        batch.set(old, new.unwrap_or_default());
+    }
+    store.write_unsynced(&batch)?;
+    store.sync()
 }

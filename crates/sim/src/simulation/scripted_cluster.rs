@@ -6,6 +6,7 @@
 //! The test fails if a task panics, or if a node ends and the test does not ask why.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 
 use super::clients::Running;
+use super::disk_corruption::forge;
 use super::machine::{Environment, Machine, MachineId, Process, Settings, address, data_dir};
 use super::network_faults::LinkFaults;
 use super::trace::Events;
@@ -215,15 +217,23 @@ impl ScriptedCluster {
         }
     }
 
-    /// Flips a bit wherever the log of a machine has these bytes. Returns the number of places.
-    pub fn corrupt(&self, machine: MachineId, bytes: &[u8]) -> usize {
+    /// Replaces each `old` value of a node by a `new` one, or removes its key, past the Raft log and
+    /// with a valid checksum. If there is no such value, `old` becomes a key.
+    pub fn forge(&self, machine: MachineId, old: &str, new: Option<&str>) -> Result<(), String> {
+        let process = self.process(machine)?;
+        let forged = process.running.host.enter(|| forge(&process.store, old, new));
+        forged.map_err(|error| error.to_string())
+    }
+
+    /// Calls `harm` wherever the log of a machine has these bytes. Returns the number of places.
+    pub fn corrupt(&self, machine: MachineId, bytes: &[u8], harm: impl Fn(&Path, u64)) -> usize {
         let Some(disk) = self.disk(machine) else { return 0 };
         let segments = data_dir().join(SEGMENTS);
         let mut places = 0;
         for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
             let contents = disk.contents(path);
             for (offset, _) in (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes) {
-                disk.flip_bit(path, offset, 0);
+                harm(path, offset);
                 places += 1;
             }
         }

@@ -37,7 +37,10 @@
 //! !fill 1 2 3, !free 1 2 3       no byte is free on their disks; there is space again
 //! !compact 1 2 3                 they compact their stores
 //! !repairs 1s                    nodes that start from now on scrub in this period (0s: never), and replace themselves
-//! !corrupt 2 text                flips a bit wherever its log has this text
+//! !corrupt 2 text                flips a bit wherever its log has this text; with `text -9`, nine bytes before it
+//! !wipe 2 text -9                overwrites the text, and nine bytes before it, with zeros
+//! !forge 2 old new               changes this value under a valid checksum, or without `new` removes its key; or else sets the key `old`
+//! !differences                   the comparisons of replicas by the node in use, and what its status says of them
 //! !image 2, !rollback 2          takes an image of its disk; puts the image back while it is off
 //! !exists 2 /node/segments       whether its disk has this file, or one below it
 //! !launch 2                      starts a node without waiting for it; a later !start waits

@@ -123,7 +123,7 @@ impl Session {
             "!start" => return self.start(machines(rest)),
             "!launch" => self.cluster().launch(MachineId(number(rest))).unwrap(),
             "!repairs" => self.cluster().enable_repairs(number(rest.trim_end_matches('s'))),
-            "!corrupt" | "!image" | "!rollback" | "!exists" => {
+            "!corrupt" | "!wipe" | "!forge" | "!image" | "!rollback" | "!exists" => {
                 return self.use_disk(directive, rest);
             }
             "!repeat" => return self.repeat(rest),
@@ -134,6 +134,7 @@ impl Session {
                 let summary = self.cluster().inspect(machine, SimServer::summary).flatten();
                 return format!("{}\n", summary.expect("the node runs"));
             }
+            "!differences" => return self.differences(),
             "!admin" => return self.request(rest),
             "!recover" => return self.recover(None),
             "!confirm" => return self.recover(Some(self.code.clone())),
@@ -176,8 +177,20 @@ impl Session {
         let machine = MachineId(number(machine));
         let disk = self.cluster().disk(machine).expect("the machine was started").clone();
         match directive {
-            "!corrupt" => {
-                let places = self.cluster().corrupt(machine, text.as_bytes());
+            "!forge" => {
+                let mut words = text.split(' ');
+                self.cluster().forge(machine, words.next().unwrap(), words.next()).unwrap();
+            }
+            "!corrupt" | "!wipe" => {
+                let (text, before) = text
+                    .split_once(" -")
+                    .map_or((text, 0_u64), |(text, before)| (text, number(before)));
+                let zeros = vec![0; before as usize + text.len()];
+                let places =
+                    self.cluster().corrupt(machine, text.as_bytes(), |path, at| match directive {
+                        "!corrupt" => disk.flip_bit(path, at - before, 0),
+                        _ => disk.overwrite(path, at - before, &zeros),
+                    });
                 assert!(places > 0, "machine {machine} has no {text:?}");
             }
             "!image" => _ = self.images.insert(machine, disk.crashed_image(CrashPlan::KillProcess)),
@@ -191,6 +204,21 @@ impl Session {
             }
         }
         String::new()
+    }
+
+    fn differences(&mut self) -> String {
+        let machine = self.machine();
+        let show = |server: &SimServer| {
+            let counts = server.node()?.member()?.repair_counts();
+            let problems =
+                server.summary()?.problems.into_iter().map(|problem| problem.what + "\n");
+            let problems: String = problems.filter(|what| what.contains("differ")).collect();
+            Some(format!(
+                "{:?} comparisons, {:?} mismatches\n{problems}",
+                counts.comparisons, counts.mismatches
+            ))
+        };
+        self.cluster().inspect(machine, show).flatten().expect("the node runs")
     }
 
     fn repeat(&mut self, rest: &str) -> String {

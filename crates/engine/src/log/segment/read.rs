@@ -50,6 +50,12 @@ pub struct Found {
 }
 
 impl Found {
+    /// A record of which only the key is known. It has at least this length.
+    fn corrupt(key: &[u8]) -> Found {
+        let length = record::encoded_length(key.len(), 0, None);
+        Found { length, sequence: Sequence(0), expires_at: None, kind: Kind::Set }
+    }
+
     /// `None` if the record has another key.
     fn of(header: &Header, record: &Record<'_>, key: &[u8]) -> Option<Found> {
         let Record { sequence, expires_at, kind, .. } = *record;
@@ -163,6 +169,14 @@ impl Segment {
     #[cold]
     fn any_record(&self, guard: &Guard, offset: u64, mut take: Take<'_>) -> Result<()> {
         self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut take))
+            .inspect_err(|error| self.corrupt.note(offset, error))
+    }
+
+    /// Whether the file has a valid record at `offset`. Unlike a read, this notes no corruption.
+    pub fn is_intact(&self, guard: &Guard, offset: u64) -> bool {
+        let mut ignore = |_: &Header, _: &Record<'_>| ();
+        self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut ignore))
+            .is_ok()
     }
 
     /// The header of the record at `offset`. Does not check the checksum, as the rest is not read.
@@ -212,7 +226,11 @@ impl Segment {
         {
             return Ok(Some(found));
         }
-        self.stored_record(guard, offset, |header, record| Found::of(header, record, key))
+        self.stored_record(guard, offset, |header, record| Found::of(header, record, key)).or_else(
+            |error| {
+                Ok((self.corrupt.key_despite(offset, error)? == key).then(|| Found::corrupt(key)))
+            },
+        )
     }
 
     /// Compares the key of the record at `offset` with `key`. As for
@@ -233,6 +251,7 @@ impl Segment {
             return Ok(cmp::Ordering::Equal);
         }
         self.stored_record(guard, offset, |_, record| record.key.cmp(key))
+            .or_else(|error| Ok(self.corrupt.key_despite(offset, error)?.as_slice().cmp(key)))
     }
 
     /// As [`match_key`](Segment::match_key), but always checks the checksum.

@@ -16,7 +16,7 @@ use crate::ids::Location;
 use crate::index::{KeyHash, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadQueue;
-use crate::log::sections;
+use crate::log::{Segments, sections};
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
@@ -80,25 +80,6 @@ impl FormerEntries {
         FormerEntries { sections: Some(sections), ..self }
     }
 
-    /// Removes the entries from the chunk that are known to be of other sections.
-    fn skip_other_sections(&self, chunk: &mut Vec<Location>) {
-        let segments = &self.snapshot.contents().segments;
-        if self.sections.is_none() || segments.section_of.get().is_none() {
-            return;
-        }
-        let (mut slot, mut parts) = (None, None);
-        chunk.retain(|location| {
-            if slot.replace(location.slot()) != Some(location.slot()) {
-                let segment = segments.get(*location, &pin()).cloned();
-                parts = segment.map(|it| sections::parts(segments, &it, self.sections.as_slice()));
-            }
-            parts.as_ref().is_none_or(|parts| {
-                let next = parts.partition_point(|part| part.end <= location.offset());
-                parts.get(next).is_some_and(|part| part.contains(&location.offset()))
-            })
-        });
-    }
-
     fn is_at_end(&self) -> bool {
         self.chunk.is_empty() && self.changed_keys.is_empty() && self.next_table.is_none()
     }
@@ -137,7 +118,10 @@ impl FormerEntries {
             self.next_table = index.table_after(table);
         }
         chunk.sort_unstable();
-        self.skip_other_sections(&mut chunk);
+        if self.sections.is_some() {
+            let segments = &self.snapshot.contents().segments;
+            skip_other_sections(segments, self.sections.as_slice(), &mut chunk);
+        }
         self.chunk = ReadQueue::new(chunk);
         let mut records = ReadQueue::in_log_order(records);
         while let Some(record) = records.pop(&self.snapshot.contents().segments) {
@@ -205,6 +189,28 @@ impl FormerEntries {
             None => self.load_chunk().map(|()| None),
         }
     }
+}
+
+/// Removes the entries from a sorted chunk that are known to be of other sections.
+pub(super) fn skip_other_sections(
+    segments: &Segments,
+    wanted: &[Range<u16>],
+    chunk: &mut Vec<Location>,
+) {
+    if segments.section_of.get().is_none() {
+        return;
+    }
+    let (mut slot, mut parts) = (None, None);
+    chunk.retain(|location| {
+        if slot.replace(location.slot()) != Some(location.slot()) {
+            let segment = segments.get(*location, &pin()).cloned();
+            parts = segment.map(|it| sections::parts(segments, &it, wanted));
+        }
+        parts.as_ref().is_none_or(|parts| {
+            let next = parts.partition_point(|part| part.end <= location.offset());
+            parts.get(next).is_some_and(|part| part.contains(&location.offset()))
+        })
+    });
 }
 
 impl Iterator for FormerEntries {

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use super::{FormerIndex, FormerKeyspace, Snapshot};
 use crate::error::{Error, Result};
 use crate::ids::Location;
+use crate::index::{Index, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::reclaim::pin;
 use crate::store::Keyspace;
@@ -25,19 +26,7 @@ impl Snapshot {
             }
             (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
                 for table in index.tables() {
-                    let (entries, changes) = index.former_entries(*start, table);
-                    let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
-                    let (newer, unchanged): (Vec<_>, Vec<_>) =
-                        entries.into_iter().partition(|entry| tags.contains(&entry.tag()));
-                    locations.extend(unchanged.into_iter().map(|entry| entry.location()));
-                    let newer = newer.into_iter().map(|entry| entry.location());
-                    let records = newer.chain(changes.into_iter().map(|(_, record)| record));
-                    let former = records.filter_map(|record| {
-                        self.former_record(former, record)
-                            .map_err(|error| failed.push(error))
-                            .ok()?
-                    });
-                    locations.extend(former.collect::<BTreeSet<Location>>());
+                    self.list_table(former, (index, *start), table, &mut locations, &mut failed);
                 }
             }
             _ => {}
@@ -46,9 +35,35 @@ impl Snapshot {
         Ok((locations, failed))
     }
 
+    /// Adds the records that a table had before change `start` to `locations`.
+    pub(super) fn list_table(
+        &self,
+        former: &FormerKeyspace,
+        (index, start): (&Index, u64),
+        table: TableNumber,
+        locations: &mut Vec<Location>,
+        failed: &mut Vec<Error>,
+    ) {
+        let (entries, changes) = index.former_entries(start, table);
+        if changes.is_empty() {
+            return locations.extend(entries.iter().map(|entry| entry.location()));
+        }
+        let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
+        let (newer, unchanged): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| tags.contains(&entry.tag()));
+        locations.extend(unchanged.into_iter().map(|entry| entry.location()));
+        let newer = newer.into_iter().map(|entry| entry.location());
+        let records = newer.chain(changes.into_iter().map(|(_, record)| record));
+        let former = records.filter_map(|record| {
+            self.former_record(former, record).map_err(|error| failed.push(error)).ok()?
+        });
+        locations.extend(former.collect::<BTreeSet<Location>>());
+    }
+
     /// The record that the key of `record` had at the moment of the snapshot.
     fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
         let guard = pin();
+        self.check()?;
         let segment = self.contents().segment(record, &guard);
         let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
         self.locate(former, &key?, &guard)

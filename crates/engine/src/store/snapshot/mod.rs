@@ -13,6 +13,8 @@
 mod entries;
 mod locations;
 mod ordered;
+#[cfg(feature = "server")]
+pub mod scan;
 
 use std::fmt;
 use std::sync::Arc;

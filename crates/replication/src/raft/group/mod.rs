@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `mod.rs` | [`Group`]: its start, its state, purging its log |
 //! | `proposals.rs` | writes are proposed, in order |
+//! | `key_watch.rs` | a proposal on the condition that its keys were not written |
 //! | `reads.rs` | the leader lease, and linearizable reads |
 //! | `members.rs` | the first members, learners, changes of the voters |
 //! | `leadership_transfer.rs` | another node becomes leader |
 
+pub(crate) mod key_watch;
 mod leadership_transfer;
 mod members;
 mod proposals;

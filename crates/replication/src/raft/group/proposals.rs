@@ -82,10 +82,13 @@ impl Group {
     }
 }
 
-fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) -> Result<EntryId> {
+pub(super) fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) -> Result<EntryId> {
     let chain = if let Basis::Chain(chain) = basis { Some(chain) } else { None };
     let is_outdated = basis.term().is_some_and(|term| term != state.raft.term())
         || (chain.is_some() && chain == state.broken_chain);
+    if let Some(watched) = &mut state.watched {
+        watched.note_proposed(&batch);
+    }
     let proposed = match is_outdated {
         true => Err(aryavarth_raft::Error::NotLeader),
         false => state.raft.propose(batch),

@@ -83,6 +83,24 @@ fn of_corruption(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
         get(&counts.scrubbed),
     )?;
     page.counter(
+        "aryavarth_replica_comparisons",
+        "Comparisons of the replicas of a shard that this node has completed",
+        None,
+        get(&counts.comparisons),
+    )?;
+    page.counter(
+        "aryavarth_replica_mismatches",
+        "Comparisons in which the digests of the replicas differed",
+        None,
+        get(&counts.mismatches),
+    )?;
+    page.counter(
+        "aryavarth_outvoted_replicas",
+        "Times that a replica had other records than the majority",
+        None,
+        get(&counts.outvoted),
+    )?;
+    page.counter(
         "aryavarth_damaged_records",
         "Corrupt records that were found",
         None,

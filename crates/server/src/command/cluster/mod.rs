@@ -475,7 +475,7 @@ fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// `CLUSTER REPAIR key`: writes the value to the log again. A replica with a corrupt record gets a
-/// new one, or removes the key if it is gone. Nodes send this to each other.
+/// new one, or removes the key if it is gone. The leader's value counts, without a vote.
 fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     reply.integer(i64::from(cx.data().key(&args[2]).rewrite()?));

@@ -62,7 +62,9 @@ fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
 /// The shard of which it says with whom it begins.
 fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
     let is_birth = |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::born_key(of));
-    keys(batch).find(is_birth).and_then(split::shard_of)
+    let into = keys(batch).find(is_birth).and_then(split::shard_of)?;
+    // A repair writes that key in the shard's own log.
+    keys(batch).filter_map(split::shard_of).any(|shard| shard != into).then_some(into)
 }
 
 fn effects(batch: &aryavarth::WriteBatch) -> Fnv {

@@ -1,0 +1,240 @@
+//! Compares the replicas of each shard once in a scrub period.
+//!
+//! ```text
+//!  a mark in the log ─▶ digests at that entry ─ differ ─▶ keys of these buckets ─▶ vote on each (`rewrite.rs`)
+//! ```
+//!
+//! Digests only find keys. The vote decides, so a wrong digest can neither erase nor accuse.
+//!
+//! The shared clock says which part of a shard is due, and its leader of that moment compares it. So
+//! restarts do not postpone a comparison. A node that knows of a difference compares the whole shard.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::WriteBatch;
+use aryavarth_replication::Group;
+use aryavarth_topology::{META_GROUP, ShardId};
+use tokio::time::Instant;
+
+use super::differences::{self, Difference};
+use super::digest::{Part, differing_buckets, differing_keys};
+use super::messages::{Request, later, leader_of};
+use super::rewrite::{self, Outcome, voters};
+use super::sessions::Pass;
+use super::survey::Survey;
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::tasks::{blocking, spawn};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// No shard is compared more often than this, whatever the scrub period.
+const MIN_PERIOD: Duration = Duration::from_secs(5);
+/// The longest delay before a disputed shard is compared again.
+const DISPUTE_DELAY: Duration = Duration::from_secs(600);
+/// Keys that expire within this time are left out: each replica removes them by itself.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
+/// The wanted size of a part.
+const PART_BYTES: u64 = 256 << 20;
+
+/// The task that compares replicas, one shard at a time.
+pub(crate) struct Comparer {
+    member: Arc<Member>,
+    period: Option<Duration>,
+    /// Up to where each shard is compared. A period has [`Part::WHOLE`] turns.
+    turns: BTreeMap<ShardId, u64>,
+    /// Shards that wait until then, unless their state changes.
+    delayed: BTreeMap<ShardId, (Instant, Option<Difference>)>,
+}
+
+impl Comparer {
+    pub(crate) fn new(member: &Arc<Member>) -> Comparer {
+        Comparer {
+            member: Arc::clone(member),
+            period: None,
+            turns: BTreeMap::new(),
+            delayed: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let member = Arc::clone(&self.member);
+        for shard in member.differences.all().into_keys() {
+            spawn(differences::hand_over_while_odd(Arc::clone(&member), ShardId(shard)));
+        }
+        while !member.lifetime.is_stopping() {
+            let period = member.context.host.policy().scrub_period.map(|it| it.max(MIN_PERIOD));
+            if std::mem::replace(&mut self.period, period) != period {
+                self.turns.clear();
+                self.delayed.clear();
+            }
+            self.delayed.retain(|shard, (until, then)| {
+                *until > Instant::now() && member.differences.of(*shard) == *then
+            });
+            for shard in member.differences.all().into_keys().map(ShardId) {
+                if member.context.store.existing_replica(shard).is_none() {
+                    differences::change(&member, shard, |_| None).await;
+                }
+            }
+            let groups = member.node.groups();
+            let parts = member.context.store.live_bytes() / groups.len().max(1) as u64 / PART_BYTES;
+            let width = Part::WHOLE / parts.next_power_of_two().min(Part::WHOLE);
+            for group in groups {
+                self.visit(&group, width).await;
+            }
+            member.lifetime.rest(INTERVAL).await;
+        }
+    }
+
+    /// A part has `width` turns.
+    async fn visit(&mut self, group: &Group, width: u64) {
+        let shard = group.shard();
+        if self.delayed.contains_key(&shard) || !self.member.context.store.clock().is_set() {
+            return;
+        }
+        let begun = Instant::now();
+        let compared = match self.member.differences.of(shard) {
+            Some(known) => self.compare_again(group, known, width).await,
+            None => self.compare_due(group, width).await,
+        };
+        let state = self.member.differences.of(shard);
+        let delay = match compared {
+            Err(error) => {
+                tracing::debug!(%shard, %error, "replicas not compared; retrying");
+                begun.elapsed()
+            }
+            Ok(()) if state == Some(Difference::Disputed) => {
+                self.period.unwrap_or(DISPUTE_DELAY).min(DISPUTE_DELAY)
+            }
+            Ok(()) => return,
+        };
+        self.delayed.insert(shard, (Instant::now() + delay, state));
+    }
+
+    async fn compare_due(&mut self, group: &Group, width: u64) -> Result<(), NodeError> {
+        let Some(period) = self.period.map(|period| period.as_millis() as u64) else {
+            return Ok(());
+        };
+        let shard = group.shard();
+        // Spreads the shards over the period.
+        let offset = period * u64::from(shard.0.wrapping_mul(40_503)) / (1 << u16::BITS);
+        let turn =
+            (self.member.context.store.clock().running().0 + offset) / (period / Part::WHOLE);
+        let due = turn - turn % width;
+        let done = self.turns.entry(shard).or_insert(due);
+        if *done >= due || !group.is_leader() {
+            *done = due;
+            return Ok(());
+        }
+        // What was missed for a whole period is compared once.
+        *done += (due - *done - 1) / Part::WHOLE * Part::WHOLE;
+        let start = *done % Part::WHOLE;
+        let end = (start + 1).next_multiple_of(width);
+        let outcome = compare(&self.member, group, Part(start..end)).await?;
+        *done += end - start;
+        if outcome.disputed.is_some() {
+            differences::change(&self.member, shard, |old| old.or(Some(Difference::Disputed)))
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Compares all of a shard with a known difference.
+    async fn compare_again(
+        &self,
+        group: &Group,
+        known: Difference,
+        width: u64,
+    ) -> Result<(), NodeError> {
+        let member = &self.member;
+        let shard = group.shard();
+        let node = member.id();
+        let mut outcome = Outcome::default();
+        for start in (0..Part::WHOLE).step_by(width as usize) {
+            outcome.add(compare(member, group, Part(start..start + width)).await?);
+        }
+        let state = outcome.disputed.map(|_| Difference::Disputed);
+        // An absent voter may be the one that decides a dispute, or causes it.
+        let needs_all = state.is_some() || known == Difference::Disputed;
+        if outcome.outvoted.contains(&node.0)
+            || outcome.absent.contains(&node.0)
+            || (needs_all && !outcome.absent.is_empty())
+        {
+            return if known == Difference::Odd {
+                Err(later("the replica is not confirmed"))
+            } else {
+                Ok(())
+            };
+        }
+        if known == Difference::Odd && shard != META_GROUP && member.context.host.is_quiet(shard) {
+            // The write path may have cached the length of a collection.
+            member.context.host.renew(shard);
+        }
+        let update = |old| if old == Some(known) { state } else { old };
+        if differences::change(member, shard, update).await && state.is_none() {
+            tracing::warn!(
+                "node {node} has the same records of shard {shard} as the other replicas again"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Compares this node's replica with those of a majority, and repairs what differs.
+async fn compare(member: &Arc<Member>, group: &Group, part: Part) -> Result<Outcome, NodeError> {
+    let shard = group.shard().0;
+    let mut nodes = voters(&group.status());
+    nodes.insert(member.id());
+    if nodes.len() == 1 {
+        return Ok(Outcome::default());
+    }
+    let expired_by = member.context.store.clock().running().0 + EXPIRY_MARGIN.as_millis() as u64;
+    let request = |session| Request::Compare { session, shard, part, expired_by };
+    let mut survey = Survey::begin(member, nodes, request).await;
+    let outcome = compare_in(member, group, &mut survey).await;
+    spawn(survey.end());
+    if let Ok(Outcome { disputed: Some(key), .. }) = &outcome {
+        tracing::error!(
+            "replicas of shard {shard} differ without a majority, and stay as they are: key {key}"
+        );
+    }
+    outcome
+}
+
+async fn compare_in(
+    member: &Arc<Member>,
+    group: &Group,
+    survey: &mut Survey,
+) -> Result<Outcome, NodeError> {
+    let voters = voters(&group.status());
+    let check = |survey: &Survey| {
+        let nodes = survey.answering();
+        let suffice =
+            nodes.contains(&member.id()) && 2 * nodes.intersection(&voters).count() > voters.len();
+        if suffice { Ok(()) } else { Err(later("too few replicas take part")) }
+    };
+    check(survey)?;
+    let mark = Request::Mark { session: survey.id(), shard: group.shard().0 };
+    mark.send::<()>(member, leader_of(group)?).await?;
+    let found = survey.pass(Pass::DigestOnly).await;
+    check(survey)?;
+    if found.windows(2).any(|pair| pair[0].0.applied != pair[1].0.applied) {
+        return Err(later("the mark was proposed twice"));
+    }
+    let differing = differing_buckets(&Vec::from_iter(found.iter().map(|(it, _)| &it.digest)));
+    let counts = member.repair_counts();
+    counts.mismatches.fetch_add(u64::from(!differing.is_empty()), Ordering::Relaxed);
+    let mut outcome = Outcome::default();
+    for buckets in differing {
+        let found = survey.pass(Pass::Buckets(buckets)).await;
+        check(survey)?;
+        let listings: Vec<WriteBatch> = found.into_iter().map(|(_, listing)| listing).collect();
+        let keys = blocking("compare keys", move || differing_keys(&listings)).await?;
+        outcome.add(rewrite::request(member, group, &keys).await?);
+    }
+    counts.comparisons.fetch_add(1, Ordering::Relaxed);
+    outcome.absent.extend(voters.difference(survey.answering()).map(|node| node.0));
+    Ok(outcome)
+}

@@ -1,0 +1,128 @@
+//! The shards whose replicas are known to differ. The file `cluster.differences` keeps them over a
+//! restart.
+//!
+//! # Invariant
+//! - An odd replica answers no client and accepts no leadership, until a comparison of all its records
+//!   finds it right. It still votes, and stores entries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_topology::{NodeId, ShardCount, ShardId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::member::Member;
+use crate::node::NodeContext;
+use crate::tasks::{blocking, spawn};
+
+const FILE: &str = "cluster.differences";
+/// Interval between the attempts of an odd replica to hand over.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Difference {
+    /// A record of this node's replica differed from that of a majority.
+    Odd,
+    /// The replicas differ in a record, and no majority has the same.
+    Disputed,
+}
+
+type ByShard = BTreeMap<u16, Difference>;
+
+pub(crate) struct Differences {
+    context: NodeContext,
+    node: NodeId,
+    shards: Mutex<ByShard>,
+    /// Held while the file is written.
+    saving: Mutex<()>,
+}
+
+impl Differences {
+    pub(crate) fn read(context: &NodeContext, node: NodeId) -> Differences {
+        let bytes = context.options.data_dir.read(FILE).ok().flatten().unwrap_or_default();
+        let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
+        // The node may have replaced the one that wrote the file.
+        let (_, shards) = saved.filter(|(writer, _)| *writer == node.0).unwrap_or_default();
+        let differences = Differences {
+            context: context.clone(),
+            node,
+            shards: Mutex::default(),
+            saving: Mutex::default(),
+        };
+        for (shard, difference) in shards.range(..=ShardCount::MAX.get()) {
+            differences.change(ShardId(*shard), |_| Some(*difference));
+        }
+        differences
+    }
+
+    pub(crate) fn all(&self) -> ByShard {
+        self.shards.lock().clone()
+    }
+
+    pub(super) fn of(&self, shard: ShardId) -> Option<Difference> {
+        self.shards.lock().get(&shard.0).copied()
+    }
+
+    /// Returns whether the state has changed.
+    fn change(
+        &self,
+        shard: ShardId,
+        change: impl FnOnce(Option<Difference>) -> Option<Difference>,
+    ) -> bool {
+        let mut shards = self.shards.lock();
+        let old = shards.remove(&shard.0);
+        let new = change(old);
+        shards.extend(new.map(|new| (shard.0, new)));
+        self.context.shards.of(shard).note_difference(new);
+        new != old
+    }
+
+    fn save(&self) {
+        let _saving = self.saving.lock();
+        let bytes = serde_json::to_vec(&(self.node.0, self.all())).unwrap_or_default();
+        if let Err(error) = self.context.options.data_dir.replace(FILE, &bytes) {
+            tracing::warn!(%error, "{FILE} cannot be written");
+        }
+    }
+}
+
+/// Changes and saves the state of a shard. Returns whether it has changed.
+pub(super) async fn change(
+    member: &Arc<Member>,
+    shard: ShardId,
+    change: impl FnOnce(Option<Difference>) -> Option<Difference>,
+) -> bool {
+    if !member.differences.change(shard, change) {
+        return false;
+    }
+    member.heartbeats.now.notify_one();
+    spawn(hand_over_while_odd(Arc::clone(member), shard));
+    let member = Arc::clone(member);
+    // A panic has been logged.
+    let _ = blocking("save differences", move || member.differences.save()).await;
+    true
+}
+
+pub(super) async fn note_outvoted(member: &Arc<Member>, shard: ShardId) {
+    if member.node.group(shard).is_ok() && change(member, shard, |_| Some(Difference::Odd)).await {
+        let node = member.id();
+        tracing::error!(
+            "node {node} serves shard {shard} no more until all its records are compared"
+        );
+    }
+}
+
+/// An odd replica may win an election, if only it has all entries.
+pub(super) async fn hand_over_while_odd(member: Arc<Member>, shard: ShardId) {
+    while member.context.shards.of(shard).is_odd() && !member.lifetime.is_stopping() {
+        if let Ok(group) = member.node.group(shard)
+            && let Some(to) = member.transfers.fitness.successor(&group).await
+            && let Err(error) = member.transfers.transfer(shard, to).await
+        {
+            tracing::warn!(%shard, %to, %error, "leadership not transferred");
+        }
+        member.lifetime.rest(INTERVAL).await;
+    }
+}

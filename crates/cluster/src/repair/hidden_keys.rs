@@ -1,0 +1,167 @@
+//! Collects candidates for the keys of corrupt records. The store picks the one that fits its index.
+//!
+//! A key of this replica is also on any replica that is not behind it, unless an entry that is not
+//! applied here has removed it. The search needs no log, as the corrupt record may be blocking it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use aryavarth::{
+    Diagnosis, Effect, HiddenKey, KeyClues, KeyspaceNumber, KvStore, LoggedPayload, WriteBatch,
+};
+use aryavarth_topology::ShardId;
+
+use super::messages::Request;
+use super::rewrite::voters;
+use super::sessions::{Findings, Pass};
+use super::survey::Survey;
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::tasks::{blocking, spawn};
+
+/// Bytes of entries that are read at once.
+const READ_AT_ONCE: u64 = 1 << 20;
+
+/// How many of the other nodes have searched their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Searched {
+    NoNode,
+    SomeNodes,
+    AllNodes,
+}
+
+/// What is known of a candidate.
+#[derive(Clone, Copy, Default)]
+struct Evidence {
+    is_on_peer: bool,
+    /// Whether the first unapplied entry with the key removes it. `None` if there is no such entry.
+    is_removed_next: Option<bool>,
+}
+
+#[derive(Default)]
+struct Candidates(BTreeMap<KeyspaceNumber, BTreeMap<Vec<u8>, Evidence>>);
+
+fn hidden(diagnosis: &Diagnosis) -> Option<&HiddenKey> {
+    if let Diagnosis::Hidden(hidden) = diagnosis { Some(hidden) } else { None }
+}
+
+/// Replaces hidden keys by known ones, as far as possible.
+pub(super) async fn identify(
+    member: &Arc<Member>,
+    diagnoses: Vec<Diagnosis>,
+) -> Result<(Vec<Diagnosis>, Searched), NodeError> {
+    let store = member.context.store.clone();
+    let diagnoses = blocking("identify keys", move || identify_alone(&store, diagnoses)).await?;
+    if !diagnoses.iter().any(|diagnosis| hidden(diagnosis).is_some()) {
+        return Ok((diagnoses, Searched::NoNode));
+    }
+    let store = member.context.store.clone();
+    let clues = store.clues(diagnoses.iter().filter_map(hidden));
+    let groups = member.node.groups();
+    let applied =
+        groups.iter().filter_map(|it| Some((it.shard().0, it.applied()?.index.0))).collect();
+    let mut peers: BTreeSet<_> = groups.iter().flat_map(|group| voters(&group.status())).collect();
+    peers.remove(&member.id());
+    let asked = peers.len();
+    let mut survey =
+        Survey::begin(member, peers, |session| Request::Search { session, clues, applied }).await;
+    let found = survey.pass(Pass::All).await;
+    spawn(survey.end());
+    let searched = match found.len() {
+        0 => Searched::NoNode,
+        answers if answers == asked => Searched::AllNodes,
+        _ => Searched::SomeNodes,
+    };
+    Ok((
+        blocking("identify keys", move || identify_with(&store, diagnoses, &found)).await?,
+        searched,
+    ))
+}
+
+/// Tries the keys whose hashes are known against the remains of their records, and the own logs.
+fn identify_alone(store: &KvStore, diagnoses: Vec<Diagnosis>) -> Vec<Diagnosis> {
+    let diagnoses = resolve(diagnoses, |hidden| {
+        let guesses = hidden.is_hashed().then(|| hidden.guesses())?;
+        store.identify(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))
+    });
+    let clues = store.clues(diagnoses.iter().filter_map(hidden).filter(|it| it.is_hashed()));
+    let mut candidates = Candidates::default();
+    for shard in store.replicated_shards().into_iter().filter(|_| !clues.tags.is_empty()) {
+        candidates.add_unapplied(store, shard, &clues);
+    }
+    resolve(diagnoses, |hidden| store.identify(hidden, &candidates.those(hidden, |_, _| true)))
+}
+
+fn identify_with(
+    store: &KvStore,
+    diagnoses: Vec<Diagnosis>,
+    found: &[(Findings, WriteBatch)],
+) -> Vec<Diagnosis> {
+    let clues = store.clues(diagnoses.iter().filter_map(hidden));
+    let mut candidates = Candidates::default();
+    for record in found.iter().flat_map(|(_, listing)| listing.operations()) {
+        candidates.entry(record.keyspace, record.key).is_on_peer = true;
+    }
+    for shard in BTreeSet::from_iter(found.iter().flat_map(|(it, _)| it.applied.keys())) {
+        candidates.add_unapplied(store, ShardId(*shard), &clues);
+    }
+    resolve(diagnoses, |hidden| {
+        let apparent = hidden.apparent();
+        // A key that is set next may be new. The others must exist here.
+        let certain = candidates.those(hidden, |_, it| it.is_removed_next != Some(false));
+        let likely =
+            candidates.those(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));
+        let confirmed = candidates.those(hidden, |key, _| apparent.as_deref() == Some(key));
+        [certain, confirmed, likely].iter().find_map(|keys| store.identify(hidden, keys))
+    })
+}
+
+fn resolve(
+    mut diagnoses: Vec<Diagnosis>,
+    find: impl Fn(&HiddenKey) -> Option<Vec<u8>>,
+) -> Vec<Diagnosis> {
+    for diagnosis in &mut diagnoses {
+        if let Some(hidden) = hidden(diagnosis)
+            && let Some(key) = find(hidden)
+        {
+            *diagnosis = Diagnosis::Key(hidden.keyspace(), key);
+        }
+    }
+    diagnoses
+}
+
+impl Candidates {
+    fn entry(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> &mut Evidence {
+        self.0.entry(keyspace).or_default().entry(key.to_vec()).or_default()
+    }
+
+    fn those(
+        &self,
+        hidden: &HiddenKey,
+        is_wanted: impl Fn(&[u8], &Evidence) -> bool,
+    ) -> Vec<&[u8]> {
+        let all = self.0.get(&hidden.keyspace()).into_iter().flatten();
+        all.filter(|(key, evidence)| is_wanted(key, evidence)).map(|(key, _)| &key[..]).collect()
+    }
+
+    fn add_unapplied(&mut self, store: &KvStore, shard: ShardId, clues: &KeyClues) {
+        let Some(log) = store.existing_replica(shard) else { return };
+        let Some((mut read, last)) = log.state().ok().and_then(|it| it.applied.zip(it.last)) else {
+            return;
+        };
+        while read.index < last.index
+            && let Ok(entries) = log.read(read.index.next()..last.index.next(), READ_AT_ONCE)
+            && let Some(newest) = entries.last()
+        {
+            read = newest.id;
+            for entry in &entries {
+                let LoggedPayload::Effects(effects) = &entry.payload else { continue };
+                for it in effects.operations().filter(|it| clues.matches(it.keyspace, it.key)) {
+                    self.entry(it.keyspace, it.key)
+                        .is_removed_next
+                        .get_or_insert(it.effect == Effect::Remove);
+                }
+            }
+        }
+    }
+}

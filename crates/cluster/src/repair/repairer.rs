@@ -1,0 +1,189 @@
+//! The task that repairs the corrupt records of this node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::{Diagnosis, Error, KeyspaceNumber, KvStore, Repaired, WriteBatch};
+use aryavarth_topology::ShardId;
+use tokio::time::Instant;
+
+use super::hidden_keys::{self, Searched};
+use super::rewrite;
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::reserved;
+use crate::tasks::blocking;
+
+/// Interval at which the store is asked for corrupt places, and the first delay of a retry.
+const INTERVAL: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(16);
+/// Most places that are repaired together.
+const MAX_PLACES: usize = 4096;
+/// The node asks to be replaced if searches on all other nodes do not find a key for this long.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
+/// The same if some nodes do not answer.
+const PARTIAL_SEARCH_TIME: Duration = Duration::from_secs(25);
+
+#[derive(Clone)]
+struct Place {
+    error: Error,
+    /// Whether a key needed the record.
+    was_live: bool,
+    key: Option<(KeyspaceNumber, Vec<u8>)>,
+    /// When another node first failed to find the key.
+    missed_since: Option<Instant>,
+}
+
+pub(crate) struct Repairer {
+    member: Arc<Member>,
+    /// By their descriptions.
+    places: BTreeMap<String, Place>,
+}
+
+impl Repairer {
+    pub(crate) fn new(member: &Arc<Member>) -> Repairer {
+        Repairer { member: Arc::clone(member), places: BTreeMap::new() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let mut delay = INTERVAL;
+        let mut due = Instant::now();
+        while !self.member.lifetime.is_stopping() {
+            tokio::select! {
+                biased;
+                () = self.member.corruption.repairs.noted.notified() => {}
+                () = self.member.lifetime.rest(INTERVAL) => {}
+            }
+            let known = self.places.len();
+            for error in self.member.context.store.take_corrupt_places(MAX_PLACES - known) {
+                let place = Place { error, was_live: false, key: None, missed_since: None };
+                self.places.entry(place.error.place()).or_insert(place);
+            }
+            if self.places.len() > known {
+                delay = INTERVAL;
+            } else if known == 0 || Instant::now() < due {
+                continue;
+            }
+            let was_full = self.places.len() == MAX_PLACES;
+            if let Err(error) = self.repair().await {
+                tracing::warn!(%error, "corrupt record not repaired yet; retrying");
+            }
+            if was_full && self.places.len() < MAX_PLACES {
+                // The store has not noted all.
+                self.member.corruption.repairs.look();
+            }
+            due = Instant::now() + delay;
+            delay = MAX_DELAY.min(2 * delay);
+        }
+    }
+
+    async fn repair(&mut self) -> Result<(), NodeError> {
+        let mut diagnoses = self.examine().await?;
+        let mut searched = Searched::NoNode;
+        if !self.member.corruption.waits_to_be_replaced() {
+            (diagnoses, searched) = hidden_keys::identify(&self.member, diagnoses).await?;
+        }
+        let mut outcome = Ok(());
+        let mut by_shard: BTreeMap<ShardId, WriteBatch> = BTreeMap::new();
+        for (place, diagnosis) in self.places.values_mut().zip(&diagnoses) {
+            match diagnosis {
+                Diagnosis::Key(_, key) if reserved::is_local(key) => {
+                    self.member.context.store.write_unsynced(WriteBatch::new().remove(key))?;
+                }
+                Diagnosis::Key(keyspace, key) => {
+                    let shard = reserved::group_of(self.member.context.shards.slots(), key);
+                    by_shard.entry(shard).or_default().in_keyspace(*keyspace).remove(key);
+                    place.key = Some((*keyspace, key.clone()));
+                }
+                Diagnosis::Hidden(_) => place.note_hidden(&self.member, searched),
+                Diagnosis::Gone | Diagnosis::Unused => {}
+            }
+        }
+        for (shard, keys) in &by_shard {
+            // Without a group, the keys are remnants of a dropped replica, and about to be removed.
+            if let Ok(group) = self.member.node.group(*shard) {
+                outcome = rewrite::request(&self.member, &group, keys).await.and(outcome);
+            }
+        }
+        if !by_shard.is_empty() {
+            diagnoses = self.examine().await?;
+        }
+        self.finish(&diagnoses).await.and(outcome)
+    }
+
+    /// A diagnosis for each place.
+    async fn examine(&mut self) -> Result<Vec<Diagnosis>, NodeError> {
+        let store = self.member.context.store.clone();
+        let errors: Vec<Error> = self.places.values().map(|place| place.error.clone()).collect();
+        let diagnoses =
+            blocking("examine corrupt records", move || store.examine(&errors)).await??;
+        for ((name, place), diagnosis) in self.places.iter_mut().zip(&diagnoses) {
+            if is_live(diagnosis) && !std::mem::replace(&mut place.was_live, true) {
+                self.member.repair_counts().found.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(
+                    error = name,
+                    "corrupt record found; repairing it from another replica"
+                );
+            }
+        }
+        Ok(diagnoses)
+    }
+
+    /// Keeps the places that no key needs any more from stopping the next start.
+    async fn finish(&mut self, diagnoses: &[Diagnosis]) -> Result<(), NodeError> {
+        let dead = self.places.values().zip(diagnoses).filter(|(_, it)| !is_live(it));
+        let dead: Vec<_> =
+            dead.map(|(place, diagnosis)| (place.clone(), diagnosis.clone())).collect();
+        let member = Arc::clone(&self.member);
+        let finished = blocking("restore corrupt records", move || -> Result<_, Error> {
+            let store = &member.context.store;
+            let mut needs_checkpoint = false;
+            for (place, diagnosis) in &dead {
+                if matches!(diagnosis, Diagnosis::Unused)
+                    && place.restore(store) != Some(Repaired::Yes)
+                {
+                    member.corruption.quarantine_later(&place.error);
+                    needs_checkpoint |= place.was_live;
+                }
+            }
+            // The last checkpoint refers to the record, and a start would not know its key.
+            needs_checkpoint.then(|| store.checkpoint()).transpose().map(|_| dead)
+        });
+        for (place, _) in finished.await?? {
+            self.places.remove(&place.error.place());
+            if place.was_live {
+                self.member.repair_counts().repaired.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!("corrupt record repaired from another replica");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_live(diagnosis: &Diagnosis) -> bool {
+    matches!(diagnosis, Diagnosis::Key(..) | Diagnosis::Hidden(_))
+}
+
+impl Place {
+    fn note_hidden(&mut self, member: &Member, searched: Searched) {
+        // The index has the key, so a start need not read the record.
+        member.corruption.quarantine_later(&self.error);
+        let limit = match searched {
+            Searched::NoNode => return,
+            Searched::SomeNodes => PARTIAL_SEARCH_TIME,
+            Searched::AllNodes => SEARCH_TIME,
+        };
+        if self.missed_since.get_or_insert_with(Instant::now).elapsed() >= limit {
+            member.corruption.ask_for_replacement(&self.error);
+        }
+    }
+
+    /// Restores the corrupt bytes, if the key still has their value and the header is intact.
+    fn restore(&self, store: &KvStore) -> Option<Repaired> {
+        let (keyspace, key) = self.key.as_ref()?;
+        let value = store.read_in(*keyspace, key, |entry| entry.value.to_vec()).ok()??;
+        store.repair_record(&self.error, key, &value).ok()
+    }
+}

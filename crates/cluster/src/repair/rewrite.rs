@@ -1,0 +1,263 @@
+//! Writes keys again, with the records that the voters of their shard agree on.
+//!
+//! ```text
+//!  leader: watch the keys ─▶ each voter reads them ─▶ verdict for each ─▶ notify the outvoted ─▶ propose
+//!                                                     a key that was written meanwhile needs no repair
+//! ```
+//!
+//! The leader's own record counts like any other, so it may be the corrupt one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::{Effect, EntryIndex, EntryRef, KvStore, Operation, UnixMillis, WriteBatch};
+use aryavarth_replication::{Group, GroupStatus, MemberRole, ShardData, Timeout};
+use aryavarth_topology::NodeId;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::messages::{Request, check_space, later, leader_of, response};
+use super::verdict::{Ballot, Verdict, decide};
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::reserved;
+use crate::tasks::blocking;
+
+/// Maximum number of keys in a request, and of their bytes.
+const MAX_KEYS: usize = 256;
+const MAX_KEY_BYTES: u64 = 64 << 10;
+/// A voter reads no further record after this many bytes.
+const MAX_BYTES: u64 = 1 << 20;
+const APPLY_TIMEOUT: Timeout = Timeout::from_secs(5);
+/// How often a request is made. The leader may change, or be busy with another one.
+const ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Bytes of a disputed key that are logged.
+const SHOWN: usize = 64;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Outcome {
+    /// The number of keys that were handled, from the first on.
+    handled: usize,
+    /// The entry that wrote them.
+    entry: Option<u64>,
+    /// One of the keys whose records differ without a majority.
+    pub disputed: Option<String>,
+    pub outvoted: BTreeSet<u64>,
+    /// Voters that did not answer.
+    pub absent: BTreeSet<u64>,
+}
+
+impl Outcome {
+    pub(super) fn add(&mut self, other: Outcome) {
+        self.handled += other.handled;
+        self.entry = self.entry.max(other.entry);
+        self.disputed = self.disputed.take().or(other.disputed);
+        self.outvoted.extend(other.outvoted);
+        self.absent.extend(other.absent);
+    }
+}
+
+/// Accompanies the records of a voter: one for each key, from the first on.
+#[derive(Serialize, Deserialize)]
+struct Vote {
+    /// The numbers of the records that only stand in for corrupt ones.
+    corrupt: BTreeSet<usize>,
+    is_odd: bool,
+    now: u64,
+}
+
+type Votes = BTreeMap<NodeId, (Vote, WriteBatch)>;
+
+pub(super) fn voters(status: &GroupStatus) -> BTreeSet<NodeId> {
+    status.members.iter().filter(|it| it.role == MemberRole::Voter).map(|it| it.node).collect()
+}
+
+/// Asks the leader to write the keys of a batch again, and waits until that is applied here.
+pub(super) async fn request(
+    member: &Arc<Member>,
+    group: &Group,
+    keys: &WriteBatch,
+) -> Result<Outcome, NodeError> {
+    let mut all = Outcome::default();
+    let mut failures = 0;
+    while all.handled < keys.len() {
+        match request_from(member, group, keys, all.handled).await {
+            Ok(outcome) => {
+                all.add(outcome);
+                failures = 0;
+            }
+            Err(error) if failures + 1 == ATTEMPTS => return Err(error),
+            Err(_) => {
+                failures += 1;
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+    if let Some(entry) = all.entry {
+        group.wait_applied(EntryIndex(entry), member.timing().of(APPLY_TIMEOUT)).await?;
+    }
+    Ok(all)
+}
+
+async fn request_from(
+    member: &Arc<Member>,
+    group: &Group,
+    keys: &WriteBatch,
+    first: usize,
+) -> Result<Outcome, NodeError> {
+    let mut page = WriteBatch::new();
+    while first + page.len() < keys.len() && page.len() < MAX_KEYS && page.bytes() < MAX_KEY_BYTES {
+        let Operation { keyspace, key, .. } = keys.operation(first + page.len());
+        page.in_keyspace(keyspace).remove(key);
+    }
+    let request = Request::Rewrite { shard: group.shard().0 };
+    Ok(request.exchange(member, leader_of(group)?, &page).await?.0)
+}
+
+/// Executes a request on the leader.
+pub(super) async fn lead(
+    member: &Arc<Member>,
+    group: &Group,
+    keys: WriteBatch,
+) -> Result<Bytes, NodeError> {
+    let shard = group.shard();
+    check_space(group)?;
+    let watch = group.watch(&keys).ok_or_else(|| later("the node cannot lead a repair now"))?;
+    let status = group.status();
+    let voters = voters(&status);
+    group.wait_applied(watch.since(), member.timing().of(APPLY_TIMEOUT)).await?;
+    let slots = Arc::clone(member.context.shards.slots());
+    if !member.context.shards.of(shard).is_ready() {
+        slots.open(member.data.split_off(shard)?);
+    }
+    let request = Request::Vote { shard: shard.0, applied: watch.since().0 };
+    let votes = collect(member, &status, &request, &keys).await;
+    if status.changing || 2 * votes.len() <= voters.len() {
+        return Err(later("no majority of the replicas has answered"));
+    }
+    let unwritten = watch.unwritten().await?;
+    let counted = blocking("compare records", move || {
+        let is_open = |it: &Operation<'_>| {
+            unwritten.contains(it.keyspace, it.key) && reserved::group_of(&slots, it.key) == shard
+        };
+        (count(&keys, is_open, &votes, &voters), unwritten)
+    });
+    let ((mut outcome, records), unwritten) = counted.await?;
+    for node in outcome.outvoted.iter().copied().map(NodeId) {
+        tracing::error!(
+            "node {node} has other records of shard {shard} than the majority; repairing them"
+        );
+        member.repair_counts().outvoted.fetch_add(1, Ordering::Relaxed);
+        Request::Outvoted { shard: shard.0 }.send::<()>(member, node).await?;
+    }
+    if !records.is_empty() {
+        outcome.entry = Some(watch.propose(records, &unwritten).await?.0);
+    }
+    Ok(response(&outcome, &WriteBatch::new()))
+}
+
+async fn collect(
+    member: &Arc<Member>,
+    status: &GroupStatus,
+    request: &Request,
+    keys: &WriteBatch,
+) -> Votes {
+    let mut nodes = voters(status);
+    nodes.retain(|node| *node == member.id() || member.known().is_reachable(*node));
+    let asked: Vec<_> =
+        nodes.iter().map(|node| request.exchange::<Vote>(member, *node, keys)).collect();
+    let votes = join_all(asked).await;
+    nodes.into_iter().zip(votes).filter_map(|(node, vote)| Some((node, vote.ok()?))).collect()
+}
+
+/// Also returns the records to write.
+fn count(
+    keys: &WriteBatch,
+    is_open: impl Fn(&Operation<'_>) -> bool,
+    votes: &Votes,
+    voters: &BTreeSet<NodeId>,
+) -> (Outcome, WriteBatch) {
+    let mut outcome = Outcome {
+        handled: votes.values().map(|(_, records)| records.len()).min().unwrap_or(0),
+        absent: voters.iter().filter(|node| !votes.contains_key(node)).map(|node| node.0).collect(),
+        ..Outcome::default()
+    };
+    let mut written = WriteBatch::new();
+    let handled = keys.operations().take(outcome.handled).enumerate();
+    for (number, Operation { keyspace, key, .. }) in handled.filter(|(_, key)| is_open(key)) {
+        let ballots = Vec::from_iter(votes.values().map(|(vote, records)| Ballot {
+            record: (!vote.corrupt.contains(&number)).then(|| records.operation(number).effect),
+            is_odd: vote.is_odd,
+            now: UnixMillis(vote.now),
+        }));
+        match decide(&ballots, voters.len()) {
+            Verdict::Write(record) => {
+                written.in_keyspace(keyspace).push(key, record);
+                let others = votes
+                    .keys()
+                    .zip(&ballots)
+                    .filter(|(_, it)| it.record.is_some_and(|it| it != record));
+                outcome.outvoted.extend(others.map(|(node, _)| node.0));
+            }
+            Verdict::Disputed => {
+                let shown = key[..key.len().min(SHOWN)].escape_ascii();
+                outcome.disputed = Some(format!("\"{shown}\" in keyspace {}", keyspace.0));
+            }
+            Verdict::Undecided => {}
+        }
+    }
+    (outcome, written)
+}
+
+/// Reads the records of a voter.
+pub(super) async fn vote(
+    member: &Arc<Member>,
+    group: &Group,
+    applied: EntryIndex,
+    keys: WriteBatch,
+) -> Result<Bytes, NodeError> {
+    if group.is_blocked() {
+        return Err(later("the replica cannot apply an entry"));
+    }
+    let snapshots = group.snapshots();
+    group.wait_applied(applied, member.timing().of(APPLY_TIMEOUT)).await?;
+    let store = member.context.store.clone();
+    let is_odd = member.context.shards.of(group.shard()).is_odd();
+    let encoded = blocking("read records for a repair", move || {
+        read(&store, &keys).map(|(corrupt, records)| {
+            response(&Vote { corrupt, is_odd, now: store.now().0 }, &records)
+        })
+    });
+    let encoded = encoded.await??;
+    let is_same = snapshots.is_some() && snapshots == group.snapshots();
+    if is_same { Ok(encoded) } else { Err(later("a snapshot is coming in")) }
+}
+
+fn read(store: &KvStore, keys: &WriteBatch) -> aryavarth::Result<(BTreeSet<usize>, WriteBatch)> {
+    let mut corrupt = BTreeSet::new();
+    let mut records = WriteBatch::new();
+    for (number, Operation { keyspace, key, .. }) in keys.operations().enumerate() {
+        let found = store.read_in(keyspace, key, |EntryRef { value, tag, expires_at, .. }| {
+            records.truncate(number);
+            records.in_keyspace(keyspace).push(key, Effect::Set { value, tag, expires_at });
+        });
+        if !matches!(found, Ok(Some(()))) {
+            records.truncate(number);
+            records.in_keyspace(keyspace).remove(key);
+        }
+        match found {
+            Err(error) if error.is_corruption() || error.is_unreadable() => {
+                _ = corrupt.insert(number)
+            }
+            found => _ = found?,
+        }
+        if records.bytes() >= MAX_BYTES {
+            break;
+        }
+    }
+    Ok((corrupt, records))
+}

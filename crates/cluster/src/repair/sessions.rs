@@ -1,0 +1,274 @@
+//! Sessions: snapshots of this node's store, over which another node makes passes in short steps.
+//!
+//! ```text
+//!  Compare ─▶ the mark is applied ─┬─▶ snapshot ─▶ Step … Step ─▶ Findings ─▶ End, or no request for long
+//!  Search ─────────────────────────┘                ▲── next pass ───┘
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use aryavarth::{
+    EntryIndex, EntryRef, KeyClues, ScanStatus, Snapshot, SnapshotScan, UnixMillis, WriteBatch,
+};
+use aryavarth_replication::{Group, Mark, ShardData, Timeout};
+use aryavarth_topology::ShardId;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::time::timeout;
+
+use super::digest::{Digest, MAX_LISTING, Part, RecordHash};
+use super::messages::{later, response};
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::tasks::{blocking, spawn};
+use crate::{Slots, reserved};
+
+const MAX_SESSIONS: usize = 16;
+/// A replica that is further behind takes no part.
+const BEGIN_TIMEOUT: Timeout = Timeout::from_secs(10);
+/// Longer than the requests that the other node makes between two steps.
+const IDLE_TIMEOUT: Timeout = Timeout::from_secs(45);
+/// Bytes read in one step.
+const STEP: u64 = 2 << 20;
+
+/// A random number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct SessionId(pub u64);
+
+impl From<SessionId> for Mark {
+    fn from(session: SessionId) -> Mark {
+        Mark(session.0)
+    }
+}
+
+/// Which records a pass lists with their hashes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Pass {
+    DigestOnly,
+    Buckets(BTreeSet<u16>),
+    All,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Findings {
+    /// The shards that were read, and an entry that each had applied: the last, in a comparison.
+    pub applied: BTreeMap<u16, u64>,
+    pub digest: Digest,
+}
+
+/// The records of a session.
+enum Scope {
+    Comparison { sections: Vec<Range<u16>>, expired_by: UnixMillis },
+    Search { clues: KeyClues, slots: Arc<Slots> },
+}
+
+struct Session {
+    snapshot: Snapshot,
+    scope: Scope,
+    applied: BTreeMap<u16, u64>,
+    running: Option<Running>,
+}
+
+struct Running {
+    pass: Pass,
+    scan: SnapshotScan,
+    status: ScanStatus,
+    digest: Digest,
+    listing: WriteBatch,
+}
+
+struct Handle {
+    /// Locked until the session has begun.
+    session: Arc<tokio::sync::Mutex<Result<Session, NodeError>>>,
+    used: watch::Sender<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<BTreeMap<SessionId, Handle>>);
+
+impl Sessions {
+    async fn lock(
+        &self,
+        id: SessionId,
+    ) -> Result<OwnedMutexGuard<Result<Session, NodeError>>, NodeError> {
+        let session = self.0.lock().get(&id).map(|handle| {
+            handle.used.send_replace(());
+            Arc::clone(&handle.session)
+        });
+        Ok(session.ok_or_else(|| later("the session has ended"))?.lock_owned().await)
+    }
+
+    pub(super) async fn step(&self, id: SessionId, pass: Pass) -> Result<Bytes, NodeError> {
+        let mut session = self.lock(id).await?;
+        let step = move || session.as_mut().map_err(|error| error.clone())?.step(pass);
+        let status = blocking("read records for a comparison", step).await??;
+        Ok(response(&(status == ScanStatus::Complete), &WriteBatch::new()))
+    }
+
+    pub(super) async fn findings(&self, id: SessionId, pass: Pass) -> Result<Bytes, NodeError> {
+        let session = self.lock(id).await?;
+        let encode = move || session.as_ref().map_err(NodeError::clone)?.findings(&pass);
+        blocking("encode a digest", encode).await?
+    }
+
+    pub(super) fn end(&self, id: SessionId) {
+        self.0.lock().remove(&id);
+    }
+}
+
+pub(super) fn begin_comparison(
+    member: &Arc<Member>,
+    id: SessionId,
+    group: &Group,
+    part: Part,
+    expired_by: UnixMillis,
+) -> Result<(), NodeError> {
+    let shard = group.shard();
+    let mark = group.expect_mark(id.into());
+    let own = Arc::clone(member);
+    begin(member, id, async move {
+        let (index, _records) = mark.await.map_err(|_| later("the mark was missed"))?;
+        blocking("begin a comparison", move || {
+            Session::at_mark(&own, (shard, index), &part, expired_by)
+        })
+        .await?
+    })
+}
+
+pub(super) fn begin_search(
+    member: &Arc<Member>,
+    id: SessionId,
+    clues: KeyClues,
+    mut applied: BTreeMap<u16, u64>,
+) -> Result<(), NodeError> {
+    let own = Arc::clone(member);
+    let search = move || -> Result<Session, NodeError> {
+        applied.retain(|shard, index| {
+            let group = own.node.group(ShardId(*shard)).ok().filter(|it| it.snapshots().is_some());
+            group.and_then(|group| group.applied()).is_some_and(|last| last.index.0 >= *index)
+                && own.data.is_of_one_moment(ShardId(*shard))
+        });
+        let scope = Scope::Search { clues, slots: Arc::clone(own.context.shards.slots()) };
+        Ok(Session { snapshot: own.context.store.snapshot()?, scope, applied, running: None })
+    };
+    begin(member, id, async move { blocking("begin a search", search).await? })
+}
+
+/// Starts the task that creates a session, and ends it when it is idle.
+fn begin(
+    member: &Arc<Member>,
+    id: SessionId,
+    create: impl Future<Output = Result<Session, NodeError>> + Send + 'static,
+) -> Result<(), NodeError> {
+    let mut all = member.sessions.0.lock();
+    if all.contains_key(&id) {
+        return Ok(());
+    }
+    if all.len() >= MAX_SESSIONS {
+        return Err(later("too many comparisons run on this node"));
+    }
+    let session = Arc::new(tokio::sync::Mutex::new(Err(later("the replica is behind"))));
+    let mut locked = Arc::clone(&session).try_lock_owned().expect("the lock is new");
+    let (used, mut uses) = watch::channel(());
+    all.insert(id, Handle { session, used });
+    let member = Arc::clone(member);
+    spawn(async move {
+        if let Ok(created) = timeout(member.timing().of(BEGIN_TIMEOUT), create).await {
+            *locked = created;
+        }
+        drop(locked);
+        while let Ok(Ok(())) = timeout(member.timing().of(IDLE_TIMEOUT), uses.changed()).await {}
+        member.sessions.end(id);
+    });
+    Ok(())
+}
+
+impl Session {
+    /// The caller keeps the records of the shard unchanged.
+    fn at_mark(
+        member: &Member,
+        (shard, index): (ShardId, EntryIndex),
+        part: &Part,
+        expired_by: UnixMillis,
+    ) -> Result<Session, NodeError> {
+        let snapshot = member.context.store.snapshot()?;
+        if member.context.store.now() > expired_by {
+            return Err(later("the clock is ahead"));
+        }
+        if !member.data.is_of_one_moment(shard) {
+            return Err(later("a snapshot has brought newer records"));
+        }
+        let sections = reserved::sections(Arc::clone(member.context.shards.slots()));
+        let sections = sections(shard, &member.data.split_off(shard)?);
+        let sections =
+            sections.iter().map(|all| part.of(all)).filter(|it| !it.is_empty()).collect();
+        let scope = Scope::Comparison { sections, expired_by };
+        Ok(Session { snapshot, scope, applied: [(shard.0, index.0)].into(), running: None })
+    }
+
+    fn includes(&self, entry: &EntryRef<'_>) -> bool {
+        match &self.scope {
+            Scope::Comparison { sections, expired_by } => {
+                let section = reserved::section_of(entry.key);
+                sections.iter().any(|sections| sections.contains(&section))
+                    && entry.expires_at.is_none_or(|deadline| deadline > *expired_by)
+                    && !reserved::is_local(entry.key)
+            }
+            Scope::Search { clues, slots } => {
+                clues.matches(entry.keyspace, entry.key)
+                    && self.applied.contains_key(&reserved::group_of(slots, entry.key).0)
+            }
+        }
+    }
+
+    /// After an error, the next step begins the pass again.
+    fn step(&mut self, pass: Pass) -> Result<ScanStatus, NodeError> {
+        let running = self.running.take().filter(|running| running.pass == pass);
+        let mut running = running.unwrap_or_else(|| Running {
+            pass,
+            scan: match &self.scope {
+                Scope::Comparison { sections, .. } => self.snapshot.scan_sections(sections.clone()),
+                Scope::Search { clues, .. } => self.snapshot.scan_for(clues),
+            },
+            status: ScanStatus::InProgress,
+            digest: Digest::default(),
+            listing: WriteBatch::new(),
+        });
+        let (records, status) = running.scan.step(STEP, |entry| {
+            let record = self.includes(&entry).then(|| RecordHash::of(&entry))?;
+            let is_listed = match &running.pass {
+                Pass::DigestOnly => false,
+                Pass::Buckets(buckets) => buckets.contains(&record.bucket),
+                Pass::All => true,
+            };
+            Some((record, is_listed.then(|| (entry.keyspace, entry.key.to_vec()))))
+        })?;
+        for (record, listed) in records {
+            running.digest.add(record);
+            if let Some((keyspace, key)) = listed {
+                running.listing.in_keyspace(keyspace).set(key, record.hash.to_le_bytes());
+            }
+        }
+        if running.pass == Pass::All && running.listing.bytes() > MAX_LISTING {
+            // An incomplete list could suggest a wrong key.
+            self.applied.clear();
+            running.listing.clear();
+        }
+        self.running = Some(Running { status, ..running });
+        Ok(status)
+    }
+
+    fn findings(&self, pass: &Pass) -> Result<Bytes, NodeError> {
+        let running = self
+            .running
+            .as_ref()
+            .filter(|it| it.pass == *pass && it.status == ScanStatus::Complete);
+        let running = running.ok_or_else(|| later("the pass is not complete"))?;
+        let findings = Findings { applied: self.applied.clone(), digest: running.digest.clone() };
+        Ok(response(&findings, &running.listing))
+    }
+}

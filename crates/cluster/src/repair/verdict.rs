@@ -1,0 +1,93 @@
+//! Decides which record of a key is the right one.
+//!
+//! | the intact records of the voters | verdict |
+//! |---|---|
+//! | one may have expired on another node | none for now |
+//! | a majority of all voters has the same | that one |
+//! | they differ | disputed: all stay |
+//! | they are equal, and the other answers are corrupt records | that one, unless only odd replicas have it; a removal needs all answers |
+
+use aryavarth::{Effect, UnixMillis};
+
+/// What a voter has for a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ballot<'r> {
+    /// `None` if its record is corrupt.
+    pub record: Option<Effect<'r>>,
+    /// Whether the replica was outvoted before, and not compared since.
+    pub is_odd: bool,
+    /// Its expiry clock after the read.
+    pub now: UnixMillis,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict<'r> {
+    Write(Effect<'r>),
+    Disputed,
+    Undecided,
+}
+
+pub(super) fn decide<'r>(ballots: &[Ballot<'r>], voters: usize) -> Verdict<'r> {
+    let intact = || ballots.iter().filter_map(|ballot| ballot.record);
+    let latest = ballots.iter().map(|ballot| ballot.now).max().unwrap_or_default();
+    let is_expiring =
+        |record| matches!(record, Effect::Set { expires_at: Some(at), .. } if at <= latest);
+    let votes = |record: &Effect<'r>| intact().filter(|other| other == record).count();
+    let Some(best) = intact().max_by_key(votes) else { return Verdict::Undecided };
+    if 2 * ballots.len() <= voters || intact().any(is_expiring) {
+        return Verdict::Undecided;
+    }
+    if 2 * votes(&best) > voters {
+        return Verdict::Write(best);
+    }
+    if votes(&best) < intact().count() {
+        return Verdict::Disputed;
+    }
+    let is_trusted = ballots.iter().any(|ballot| ballot.record.is_some() && !ballot.is_odd);
+    match is_trusted && (best != Effect::Remove || ballots.len() == voters) {
+        true => Verdict::Write(best),
+        false => Verdict::Undecided,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::ValueTag;
+
+    use super::*;
+
+    /// `?` is corrupt, `-` missing, `e` just expired on another node, and `o` of an odd replica.
+    fn ballot(value: &[u8]) -> Ballot<'_> {
+        let expires_at = (value == b"e").then_some(UnixMillis(5));
+        let record = match value {
+            b"?" => None,
+            b"-" => Some(Effect::Remove),
+            _ => Some(Effect::Set { value, tag: ValueTag::PLAIN, expires_at }),
+        };
+        Ballot { record, is_odd: value == b"o", now: UnixMillis(if value == b"e" { 4 } else { 5 }) }
+    }
+
+    #[test]
+    fn only_a_majority_replaces_an_intact_record() {
+        let write = |value: &'static str| Verdict::Write(ballot(value.as_bytes()).record.unwrap());
+        for (answers, voters, verdict) in [
+            ("baa", 3, write("a")),
+            ("a--", 3, write("-")),
+            ("??a", 3, write("a")),
+            ("?a", 3, write("a")),
+            ("??-", 3, write("-")),
+            ("abc", 3, Verdict::Disputed),
+            ("a-", 3, Verdict::Disputed),
+            ("ab?", 3, Verdict::Disputed),
+            ("aab", 5, Verdict::Disputed),
+            ("a", 3, Verdict::Undecided),
+            ("?-", 3, Verdict::Undecided),
+            ("??o", 3, Verdict::Undecided),
+            ("???", 3, Verdict::Undecided),
+            ("e--", 3, Verdict::Undecided),
+        ] {
+            let ballots: Vec<_> = answers.as_bytes().chunks(1).map(ballot).collect();
+            assert_eq!(decide(&ballots, voters), verdict, "{answers} of {voters}");
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Finds the keys of corrupt records, so that writes can replace them.
+//!
+//! ```text
+//!  any read ─▶ place ─ examine ─▶ no index refers to it: unused
+//!                              ─▶ hashed:  the index has bits of the key's hash ─┐ candidates: the remains of the
+//!                              ─▶ ordered: the key is between two intact ones ───┴ record, the keys of another store
+//! ```
+//!
+//! The bits of a hash prove a candidate. An order does not: the candidates must be all keys that
+//! the store should have between the two.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+
+use crate::error::{Error, Result};
+use crate::ids::{KeyspaceNumber, Location, UnixMillis};
+use crate::index::{HashSeed, KeyHash};
+use crate::keyspaces::key_index::KeyIndex;
+use crate::keyspaces::{KeyspaceState, blind};
+use crate::log::Segment;
+use crate::ordered::View;
+use crate::reclaim::{Guard, pin};
+use crate::record::{HEADER_LENGTH, Header, Malformed};
+use crate::store::KvStore;
+use crate::store::contents::Contents;
+
+/// Longer keys are not guessed from the remains of their records.
+const MAX_GUESSED: usize = 256;
+
+type KeyBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
+
+/// What a store knows of a corrupt place.
+#[derive(Clone, Debug)]
+pub enum Diagnosis {
+    /// The record is intact again, or its segment was removed.
+    Gone,
+    /// No key needs the record.
+    Unused,
+    /// The record of this key. Writing the key replaces it.
+    Key(KeyspaceNumber, Vec<u8>),
+    /// The record of a key that is unknown so far.
+    Hidden(HiddenKey),
+}
+
+/// An entry of an index whose record is corrupt.
+#[derive(Clone, Debug)]
+pub struct HiddenKey {
+    keyspace: Arc<KeyspaceState>,
+    segment: Arc<Segment>,
+    offset: u64,
+    clue: Clue,
+}
+
+#[derive(Clone, Debug)]
+enum Clue {
+    Tag(u64),
+    Gap(Arc<Gap>),
+}
+
+/// Adjacent entries of an ordered index that cannot be read.
+#[derive(Debug)]
+struct Gap {
+    ranks: Range<u64>,
+    bounds: KeyBounds,
+    records: BTreeSet<Location>,
+}
+
+/// Describes hidden keys to another store. Other keys may match, too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyClues {
+    /// The seed of the hashes.
+    pub seed: u64,
+    /// Bits of hashes, by the number of the keyspace.
+    pub tags: BTreeMap<u16, BTreeSet<u64>>,
+    /// Ranges of keys, by the number of the keyspace.
+    pub ranges: BTreeMap<u16, Vec<KeyBounds>>,
+}
+
+impl KeyClues {
+    /// Whether this may be one of the hidden keys.
+    pub fn matches(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
+        let tag = || KeyHash::of(HashSeed(self.seed), key).tag().bits();
+        let mut ranges = self.ranges.get(&keyspace.0).into_iter().flatten();
+        self.tags.get(&keyspace.0).is_some_and(|tags| tags.contains(&tag()))
+            || ranges.any(|bounds| is_within(bounds, key))
+    }
+}
+
+pub(super) fn borrowed((from, to): &KeyBounds) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice))
+}
+
+fn is_within(bounds: &KeyBounds, key: &[u8]) -> bool {
+    RangeBounds::<[u8]>::contains(&borrowed(bounds), key)
+}
+
+impl HiddenKey {
+    /// The keyspace of the key.
+    pub fn keyspace(&self) -> KeyspaceNumber {
+        self.keyspace.number
+    }
+
+    /// Whether the index recognizes the key among arbitrary ones.
+    pub fn is_hashed(&self) -> bool {
+        matches!(self.clue, Clue::Tag(_))
+    }
+
+    /// The key that the record shows. It may be the corrupt part.
+    pub fn apparent(&self) -> Option<Vec<u8>> {
+        let file = self.segment.file();
+        let header = Header::decode(&file.read_copy(self.offset, HEADER_LENGTH).ok()?).ok()?;
+        let key = header.key_range();
+        file.read_copy(self.offset + key.start as u64, key.len()).ok()
+    }
+
+    /// The apparent key, and what the key may be if one of its bits or the header is corrupt.
+    pub fn guesses(&self) -> Vec<Vec<u8>> {
+        let mut guesses = Vec::new();
+        if let Some(key) = self.apparent() {
+            for bit in (0..8 * key.len()).take_while(|_| key.len() <= MAX_GUESSED) {
+                let mut flipped = key.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                guesses.push(flipped);
+            }
+            guesses.push(key);
+        }
+        for start in [HEADER_LENGTH, HEADER_LENGTH + size_of::<UnixMillis>()] {
+            let start = self.offset + start as u64;
+            let length = self.segment.end().saturating_sub(start).min(MAX_GUESSED as u64);
+            let bytes = self.segment.file().read_copy(start, length as usize).unwrap_or_default();
+            guesses.extend((1..=bytes.len()).map(|length| bytes[..length].to_vec()));
+        }
+        guesses
+    }
+
+    fn location(&self) -> Location {
+        self.segment.location(self.offset)
+    }
+
+    fn diagnosis(self) -> Diagnosis {
+        match self.segment.corrupt.key(self.offset) {
+            Some(key) => Diagnosis::Key(self.keyspace(), key),
+            None => Diagnosis::Hidden(self),
+        }
+    }
+}
+
+/// The keys of corrupt records.
+impl KvStore {
+    /// Up to `most` corrupt places that reads of any kind have met since they were last returned.
+    pub fn take_corrupt_places(&self, most: usize) -> Vec<Error> {
+        let of_segment = |segment: Arc<Segment>| {
+            std::iter::from_fn(move || {
+                let offset = segment.corrupt.take_noted()?;
+                Some(Error::corrupt(&segment.path, offset, Malformed::Checksum.describe()))
+            })
+        };
+        self.contents().segments.all().into_iter().flat_map(of_segment).take(most).collect()
+    }
+
+    /// A diagnosis for each of these distinct places. Searches all indexes once.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub fn examine(&self, places: &[Error]) -> Result<Vec<Diagnosis>> {
+        let contents = self.contents();
+        contents.check_open()?;
+        let mut examination = Examination {
+            contents,
+            open: BTreeMap::new(),
+            diagnoses: vec![Diagnosis::Gone; places.len()],
+        };
+        for (number, place) in places.iter().enumerate() {
+            if let Some((segment, offset)) = self.core().place_of(place)
+                && offset < segment.end()
+                && !segment.is_intact(&pin(), offset)
+            {
+                examination.diagnoses[number] = Diagnosis::Unused;
+                examination.open.insert(segment.location(offset), (number, segment));
+            }
+        }
+        contents.keyspaces.all().iter().for_each(|keyspace| examination.search(keyspace));
+        examination.search_references();
+        Ok(examination.diagnoses)
+    }
+
+    /// What another store needs to find candidates for these keys.
+    pub fn clues<'h>(&self, hidden: impl IntoIterator<Item = &'h HiddenKey>) -> KeyClues {
+        let mut clues =
+            KeyClues { seed: self.contents().segments.hash_seed.0, ..Default::default() };
+        for key in hidden {
+            match &key.clue {
+                Clue::Tag(tag) => _ = clues.tags.entry(key.keyspace().0).or_default().insert(*tag),
+                Clue::Gap(gap) => {
+                    let ranges = clues.ranges.entry(key.keyspace().0).or_default();
+                    if !ranges.contains(&gap.bounds) {
+                        ranges.push(gap.bounds.clone());
+                    }
+                }
+            }
+        }
+        clues
+    }
+
+    /// Finds a hidden key among `candidates`; `None` if too few or too many fit. From then on, and
+    /// until the store is closed, the record obstructs no write.
+    pub fn identify(&self, hidden: &HiddenKey, candidates: &[&[u8]]) -> Option<Vec<u8>> {
+        let contents = self.contents();
+        let guard = pin();
+        let index = &hidden.keyspace.index;
+        let is_unknown = |at: Location| {
+            let segment = contents.segment(at, &guard);
+            !segment.is_intact(&guard, at.offset()) && segment.corrupt.key(at.offset()).is_none()
+        };
+        let fits = |key: &&[u8]| {
+            let hash = contents.hash(key);
+            let has_key = |at: Location| -> Result<bool> {
+                Ok(!is_unknown(at) && contents.match_key(at, key, &guard)?.is_some())
+            };
+            !matches!(&hidden.clue, Clue::Gap(gap) if !is_within(&gap.bounds, key))
+                && index.contains(&guard, hash, key, hidden.location())
+                && matches!(index.find(&guard, hash, key, has_key), Ok(None))
+        };
+        let keys: BTreeSet<&[u8]> = candidates.iter().copied().filter(fits).collect();
+        // The entries that these keys fit equally well, in their order.
+        let entries: Vec<Location> = match (&hidden.clue, index) {
+            (Clue::Gap(gap), KeyIndex::Ordered(tree)) => {
+                let alike = tree.view(&guard).candidates(keys.first()?);
+                alike.filter(|at| gap.records.contains(at) && is_unknown(*at)).collect()
+            }
+            _ => vec![hidden.location()],
+        };
+        let position = entries.iter().position(|at| *at == hidden.location())?;
+        let key = keys.iter().nth(position).filter(|_| keys.len() == entries.len())?;
+        hidden.segment.corrupt.set_key(hidden.offset, key);
+        Some(key.to_vec())
+    }
+}
+
+/// The search for the entries that refer to corrupt places.
+struct Examination<'c> {
+    contents: &'c Contents,
+    /// The places without an entry so far, with the numbers of their diagnoses.
+    open: BTreeMap<Location, (usize, Arc<Segment>)>,
+    diagnoses: Vec<Diagnosis>,
+}
+
+impl Examination<'_> {
+    fn search(&mut self, keyspace: &Arc<KeyspaceState>) {
+        match &keyspace.index {
+            _ if self.open.is_empty() => {}
+            KeyIndex::Hashed(index) => {
+                for table in index.tables() {
+                    let (entries, displaced) = index.entries_with_displaced(table);
+                    for it in displaced {
+                        self.meet_displaced(it.entry.location(), &it.by);
+                    }
+                    for entry in entries {
+                        self.meet(keyspace, entry.location(), || Clue::Tag(entry.tag().bits()));
+                    }
+                }
+            }
+            KeyIndex::Ordered(tree) => {
+                let contents = self.contents;
+                let guard = pin();
+                let view = tree.view(&guard);
+                let mut last: Option<Arc<Gap>> = None;
+                for (rank, location) in (0_u64..).zip(view.cursor(0)) {
+                    self.meet(keyspace, location, || {
+                        last.take_if(|gap| !gap.ranks.contains(&rank));
+                        let around = || Arc::new(Gap::around(contents, &view, rank, &guard));
+                        Clue::Gap(Arc::clone(last.get_or_insert_with(around)))
+                    });
+                }
+            }
+        }
+    }
+
+    fn meet(&mut self, keyspace: &Arc<KeyspaceState>, at: Location, clue: impl FnOnce() -> Clue) {
+        let Some((number, segment)) = self.open.remove(&at) else { return };
+        let keyspace = Arc::clone(keyspace);
+        let hidden = HiddenKey { keyspace, segment, offset: at.offset(), clue: clue() };
+        self.diagnoses[number] = hidden.diagnosis();
+    }
+
+    /// The key that has displaced an entry has the same bits of the hash, so the record is stale.
+    fn meet_displaced(&mut self, at: Location, by: &[u8]) {
+        let Some((_, segment)) = self.open.remove(&at) else { return };
+        segment.corrupt.set_key(at.offset(), by);
+        // This fails for other corrupt records, and notes them.
+        let _ = blind::verify_segment(&self.contents.segments, &self.contents.keyspaces, &segment);
+    }
+
+    /// Finds the values that later records with another deadline refer to.
+    fn search_references(&mut self) {
+        let segments: BTreeMap<_, _> = self.open.values().map(|(_, it)| (it.id, it)).collect();
+        for segment in segments.into_values() {
+            for (offset, keyspace, key) in
+                self.contents.referenced_values_in(segment, &(0..u64::MAX))
+            {
+                if let Some((number, _)) = self.open.get(&segment.location(offset)) {
+                    self.diagnoses[*number] = Diagnosis::Key(keyspace, key);
+                }
+            }
+        }
+    }
+}
+
+impl Gap {
+    fn around(contents: &Contents, view: &View<'_>, rank: u64, guard: &Guard) -> Gap {
+        let intact = |rank: u64| {
+            let at = view.nth(rank)?;
+            let segment = contents.segment(at, guard);
+            let key = segment.stored_record(guard, at.offset(), |_, record| record.key.to_vec());
+            Some((rank, Bound::Excluded(key.ok()?)))
+        };
+        let before = (0..rank).rev().find_map(intact).map(|(rank, key)| (rank + 1, key));
+        let (start, from) = before.unwrap_or((0, Bound::Unbounded));
+        let behind = (rank + 1..view.len()).find_map(intact);
+        let (end, to) = behind.unwrap_or((view.len(), Bound::Unbounded));
+        let records = view.cursor(start).take((end - start) as usize).collect();
+        Gap { ranks: start..end, bounds: (from, to), records }
+    }
+}

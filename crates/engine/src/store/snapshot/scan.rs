@@ -1,0 +1,169 @@
+//! Reads the intact records of all keyspaces of a snapshot, in steps, to compare them with those of
+//! another store.
+
+use std::ops::Range;
+
+use super::entries::skip_other_sections;
+use super::{FormerIndex, FormerKeyspace, Snapshot};
+use crate::error::Result;
+use crate::ids::Location;
+use crate::keyspaces::key_index::KeyIndex;
+use crate::log::keys::LogKeys;
+use crate::log::read_ahead::ReadQueue;
+use crate::reclaim::pin;
+use crate::record::Record;
+use crate::store::contents::retry_if_file_gone;
+use crate::store::corrupt_keys::{KeyClues, borrowed};
+use crate::store::iterate::{CHUNK, MAX_CHUNKS};
+use crate::store::reader::EntryRef;
+use crate::store::shard_scan::ScanStatus;
+
+/// A shorter record counts as this many bytes of a step, as it may need a page from the device.
+const MIN_COST: u64 = 1 << 10;
+/// All tables or ranks of an index.
+const ALL: Range<u64> = 0..u64::MAX;
+
+/// The state of a scan. It skips corrupt records, which the store
+/// [notes](crate::KvStore::take_corrupt_places).
+#[derive(Debug)]
+pub struct SnapshotScan {
+    snapshot: Snapshot,
+    /// `None`: all sections.
+    sections: Option<Vec<Range<u16>>>,
+    /// The position of a keyspace in the snapshot, and its tables or ranks that are left.
+    left: Vec<(usize, Range<u64>)>,
+    chunk: ReadQueue,
+}
+
+impl Snapshot {
+    /// Scans each record of these [sections](crate::KvStore::index_sections) once, and some others.
+    pub fn scan_sections(&self, sections: Vec<Range<u16>>) -> SnapshotScan {
+        let left = (0..self.0.keyspaces.len()).map(|keyspace| (keyspace, ALL)).collect();
+        let chunk = ReadQueue::new(Vec::new());
+        SnapshotScan { snapshot: self.clone(), sections: Some(sections), left, chunk }
+    }
+
+    /// Scans the records that may match these clues.
+    pub fn scan_for(&self, clues: &KeyClues) -> SnapshotScan {
+        let mut left = Vec::new();
+        for (keyspace, former) in self.0.keyspaces.iter().enumerate() {
+            // A corrupt record may be in the way of a search here, too.
+            match self.ranks_for(former, clues) {
+                Some(ranks) => left.extend(ranks.into_iter().map(|ranks| (keyspace, ranks))),
+                None => left.push((keyspace, ALL)),
+            }
+        }
+        SnapshotScan {
+            snapshot: self.clone(),
+            sections: None,
+            left,
+            chunk: ReadQueue::new(Vec::new()),
+        }
+    }
+
+    /// `None` if any record may match.
+    fn ranks_for(&self, former: &FormerKeyspace, clues: &KeyClues) -> Option<Vec<Range<u64>>> {
+        let number = former.state.number.0;
+        let (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) =
+            (&former.version, &former.state.index)
+        else {
+            return (!clues.tags.contains_key(&number)).then(Vec::new);
+        };
+        let guard = pin();
+        self.check().ok()?;
+        let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
+        let view = tree.view_of(kept, &guard);
+        let ranges = clues.ranges.get(&number).into_iter().flatten();
+        ranges.map(|bounds| view.ranks(borrowed(bounds), &keys).ok()).collect()
+    }
+
+    /// Takes a chunk of records from the tables or ranks that are `left`.
+    fn take_chunk(&self, former: &FormerKeyspace, left: &mut Range<u64>) -> Result<Vec<Location>> {
+        let size = CHUNK.max(former.len as usize / MAX_CHUNKS);
+        let mut chunk = Vec::new();
+        let mut failed = Vec::from_iter(self.verify_displaced(former).err());
+        match (&former.version, &former.state.index) {
+            _ if former.len == 0 && former.restored.is_none() => left.end = 0,
+            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                let guard = pin();
+                self.check()?;
+                let view = tree.view_of(kept, &guard);
+                left.end = left.end.min(view.len());
+                let count = left.end.saturating_sub(left.start).min(size as u64);
+                chunk.extend(view.cursor(left.start).take(count as usize));
+                left.start += count;
+            }
+            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+                left.end = index.tables().len() as u64;
+                for table in index.tables().skip(left.start as usize) {
+                    self.list_table(former, (index, *start), table, &mut chunk, &mut failed);
+                    left.start += 1;
+                    if chunk.len() >= size {
+                        break;
+                    }
+                }
+            }
+            _ => left.end = 0,
+        }
+        self.check()?;
+        failed.into_iter().find(|error| !error.is_corruption()).map_or(Ok(chunk), Err)
+    }
+}
+
+impl SnapshotScan {
+    /// Reads about `bytes`, and returns what `take` makes of each record. `take` may be called twice
+    /// for a record; its last result counts.
+    ///
+    /// # Errors
+    /// Those of the reads of a snapshot, except corruption. The scan is incomplete then.
+    pub fn step<R>(
+        &mut self,
+        mut bytes: u64,
+        take: impl Fn(EntryRef<'_>) -> Option<R>,
+    ) -> Result<(Vec<R>, ScanStatus)> {
+        let mut taken = Vec::new();
+        let mut take = |record: &Record<'_>| {
+            let entry = EntryRef::of(record);
+            (entry.stored_bytes(), take(entry))
+        };
+        while bytes > 0 {
+            let snapshot = &self.snapshot;
+            let Some(location) = self.chunk.pop(&snapshot.contents().segments) else {
+                let Some((keyspace, left)) = self.left.pop() else {
+                    return Ok((taken, ScanStatus::Complete));
+                };
+                bytes = bytes.saturating_sub(self.load(keyspace, left)?);
+                continue;
+            };
+            let read = retry_if_file_gone(|| {
+                let guard = pin();
+                snapshot.check()?;
+                let read = snapshot.read_at(location, &guard, &mut take);
+                snapshot.check().and(read)
+            });
+            let (length, item) = match read {
+                Err(error) if error.is_corruption() => (0, None),
+                read => read?.unwrap_or((0, None)),
+            };
+            taken.extend(item);
+            bytes = bytes.saturating_sub(length.max(MIN_COST));
+        }
+        Ok((taken, ScanStatus::InProgress))
+    }
+
+    /// Loads the next chunk. Returns the bytes of the index that this has read.
+    fn load(&mut self, keyspace: usize, mut left: Range<u64>) -> Result<u64> {
+        let mut chunk =
+            self.snapshot.take_chunk(&self.snapshot.0.keyspaces[keyspace], &mut left)?;
+        let bytes = size_of_val(chunk.as_slice()) as u64;
+        if !left.is_empty() {
+            self.left.push((keyspace, left));
+        }
+        chunk.sort_unstable();
+        if let Some(sections) = &self.sections {
+            skip_other_sections(&self.snapshot.contents().segments, sections, &mut chunk);
+        }
+        self.chunk = ReadQueue::new(chunk);
+        self.snapshot.check().map(|()| bytes)
+    }
+}

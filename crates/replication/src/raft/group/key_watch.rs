@@ -1,0 +1,105 @@
+//! Proposes records only if no other proposal has written their keys meanwhile, as `WATCH` does for
+//! clients. A repair uses this, so it stops no writer and undoes no write. A split counts as a write
+//! of all keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use aryavarth::{KeyspaceNumber, WriteBatch};
+
+use super::Group;
+use super::proposals::{Basis, append, outcome};
+use crate::entry_log::{EntryIndex, Term};
+use crate::error::{Error, Result};
+use crate::split;
+
+/// The watched keys that no proposal has written yet.
+#[derive(Clone, Debug, Default)]
+pub struct Unwritten(BTreeMap<KeyspaceNumber, BTreeSet<Vec<u8>>>);
+
+impl Unwritten {
+    pub fn contains(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
+        self.0.get(&keyspace).is_some_and(|keys| keys.contains(key))
+    }
+
+    pub(super) fn note_proposed(&mut self, batch: &WriteBatch) {
+        for operation in batch.operations() {
+            if split::shard_of(operation.key).is_some() {
+                return self.0.clear();
+            }
+            if let Some(keys) = self.0.get_mut(&operation.keyspace) {
+                keys.remove(operation.key);
+            }
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.0.values().map(BTreeSet::len).sum()
+    }
+}
+
+/// Watches keys on the leader until it is dropped.
+#[derive(Debug)]
+pub struct KeyWatch {
+    group: Group,
+    term: Term,
+    since: EntryIndex,
+}
+
+impl Group {
+    /// Watches the keys of a batch. `None` if this node does not lead, or the group has a watch.
+    pub fn watch(&self, keys: &WriteBatch) -> Option<KeyWatch> {
+        let mut unwritten = Unwritten::default();
+        for operation in keys.operations() {
+            unwritten.0.entry(operation.keyspace).or_default().insert(operation.key.to_vec());
+        }
+        let mut state = self.0.state();
+        let last =
+            state.raft.log().last().filter(|_| state.is_ready() && state.watched.is_none())?;
+        state.watched = Some(unwritten);
+        Some(KeyWatch { group: self.clone(), term: state.raft.term(), since: last.index })
+    }
+}
+
+impl KeyWatch {
+    /// The last entry before the watch.
+    pub fn since(&self) -> EntryIndex {
+        self.since
+    }
+
+    /// The keys that no entry after [`since`](KeyWatch::since) had written at the time of the call.
+    ///
+    /// # Errors
+    /// If another node may have led meanwhile.
+    pub async fn unwritten(&self) -> Result<Unwritten> {
+        self.group.read_index().await?;
+        let state = self.group.0.state();
+        let watched = state.watched.clone().filter(|_| state.raft.term() == self.term);
+        watched.ok_or(Error::NotLeader { leader: None })
+    }
+
+    /// Proposes `batch`, and waits until it is applied here.
+    ///
+    /// # Errors
+    /// Those of any proposal; [`Error::Written`] if one of the keys in `seen` was written since.
+    pub async fn propose(self, batch: WriteBatch, seen: &Unwritten) -> Result<EntryIndex> {
+        let (done, outcome) = outcome();
+        self.group.submit(
+            |state| {
+                if state.watched.as_ref().map(Unwritten::count) != Some(seen.count()) {
+                    return Err(Error::Written);
+                }
+                append(state, Arc::new(batch), Basis::Term(self.term))
+            },
+            done,
+        );
+        drop(self);
+        outcome.await
+    }
+}
+
+impl Drop for KeyWatch {
+    fn drop(&mut self) {
+        self.group.0.state().watched = None;
+    }
+}

@@ -1,0 +1,92 @@
+//! Marks: entries without an effect, at which all replicas can look at their records.
+//!
+//! ```text
+//!  each replica expects the mark ─▶ the leader proposes it ─▶ appended: its id is noted ─▶ applied: the applier pauses
+//! ```
+//!
+//! A replica that does not expect a mark applies it like any entry.
+
+use std::sync::Arc;
+
+use aryavarth::WriteBatch;
+use aryavarth_raft::Payload;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::entry_log::{EntryId, EntryIndex};
+use crate::raft::apply_gate::RecordsLock;
+use crate::raft::entry::Entry;
+use crate::raft::group::Group;
+use crate::raft::replica::Replica;
+
+/// A random number that identifies a mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark(pub u64);
+
+impl Mark {
+    /// The effects of its entry: they remove a key that never exists.
+    pub fn effects(self) -> Arc<WriteBatch> {
+        let mut effects = WriteBatch::new();
+        effects.remove(self.key());
+        Arc::new(effects)
+    }
+
+    fn key(self) -> Vec<u8> {
+        format!("\0aryavarth\0mark\0{}", self.0).into_bytes()
+    }
+}
+
+/// The marks that a replica expects.
+#[derive(Default)]
+pub(crate) struct Marks(Mutex<Vec<Expected>>);
+
+struct Expected {
+    key: Vec<u8>,
+    /// `None` until it is appended. It may be truncated later.
+    entry: Option<EntryId>,
+    reached: oneshot::Sender<(EntryIndex, RecordsLock)>,
+}
+
+impl Marks {
+    pub fn note_appended(&self, entries: &[Entry]) {
+        let mut all = self.0.lock();
+        all.retain(|expected| !expected.reached.is_closed());
+        for Expected { key, entry, .. } in all.iter_mut().filter(|it| it.entry.is_none()) {
+            let is_mark = |entry: &&Entry| match &entry.payload {
+                Payload::Data(batch) => batch.len() == 1 && batch.operation(0).key == &key[..],
+                Payload::NoOp | Payload::Members(_) => false,
+            };
+            *entry = entries.iter().find(is_mark).map(|entry| entry.id);
+        }
+    }
+
+    /// The end of the entries from `start` to `end` that may be applied together.
+    pub fn limit(&self, start: EntryIndex, end: EntryIndex) -> EntryIndex {
+        let all = self.0.lock();
+        let ends = all.iter().filter_map(|it| Some(it.entry?.index.next()));
+        ends.filter(|end| *end > start).fold(end, Ord::min)
+    }
+
+    /// Call this when `last` is applied, before the next entry is.
+    pub fn note_applied(&self, replica: &Replica, last: EntryIndex) {
+        let is_passed = |it: &mut Expected| it.entry.is_some_and(|entry| entry.index <= last);
+        let passed: Vec<Expected> = self.0.lock().extract_if(.., is_passed).collect();
+        for expected in passed {
+            if let Some(records) = replica.gate.lock_records()
+                && replica.log.state().applied == expected.entry
+            {
+                let _ = expected.reached.send((last, records));
+            }
+        }
+    }
+}
+
+impl Group {
+    /// Expects a mark that is not proposed yet. While the lock in the result is held, the mark is the
+    /// last applied entry. The result may never arrive.
+    pub fn expect_mark(&self, mark: Mark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
+        let (reached, receiver) = oneshot::channel();
+        self.replica().marks.0.lock().push(Expected { key: mark.key(), entry: None, reached });
+        receiver
+    }
+}
