@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_replication::{Group, MemberRole, SnapshotProgress, Timeout, Timing, split};
+use aryavarth_replication::{
+    Group, MemberRole, SnapshotProgress, Timeout, Timing, in_place, split,
+};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };
@@ -48,7 +50,7 @@ struct Figures {
 
 impl Figures {
     fn of(store: &KvStore) -> Figures {
-        Figures { taken: Instant::now(), stats: store.stats() }
+        Figures { taken: Instant::now(), stats: in_place(|| store.stats()) }
     }
 }
 

@@ -24,7 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, Stats};
-use aryavarth_replication::{EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout};
+use aryavarth_replication::{
+    EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout, in_place,
+};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
@@ -141,7 +143,9 @@ impl LogPurger {
     /// Purges all groups, where it is worthwhile.
     pub(crate) async fn purge_once(&mut self) {
         let most = self.context.host.policy().log_keep;
-        let (keep, stats) = (most.min(TAIL), self.context.store.stats());
+        let keep = most.min(TAIL);
+        // It waits while a large entry is appended.
+        let stats = in_place(|| self.context.store.stats());
         let allowance = Allowance::of(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);

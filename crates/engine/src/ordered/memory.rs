@@ -68,6 +68,11 @@ impl<'a> Memory<'a> {
         Memory(directory.load(guard).map_or(&[], Vec::as_slice))
     }
 
+    /// Heap size of all chunks in bytes.
+    pub fn bytes(self) -> usize {
+        self.0.iter().map(|chunk| size_of_val(&**chunk)).sum()
+    }
+
     /// The words from the start of `block` on. They continue behind its end.
     #[inline]
     pub fn words(self, block: Block) -> &'a [AtomicU64] {
@@ -197,11 +202,6 @@ impl Arena {
     #[inline]
     pub fn chunks_in_use(&self) -> usize {
         self.in_use
-    }
-
-    /// Heap size of all chunks in bytes.
-    pub fn bytes(&self) -> usize {
-        self.chunks.iter().map(|chunk| size_of_val(&**chunk)).sum()
     }
 
     /// Number of units in use, including blocks that are kept for the next use, and of free ones.

@@ -208,9 +208,9 @@ impl Tree {
         self.room.is_maximum(self.view(&pin()).len())
     }
 
-    /// Heap size in bytes, including nodes that wait to be freed.
+    /// Heap size in bytes, including nodes that wait to be freed. Does not wait for a writer.
     pub fn bytes(&self) -> usize {
-        self.writer().arena.bytes()
+        Memory::load(&self.directory, &pin()).bytes()
     }
 
     /// Frees up to `budget` old nodes. For an idle store, as batches free them otherwise. Returns

@@ -176,3 +176,16 @@ fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
         tree.writer().garbage.len() == 0
     });
 }
+
+#[test]
+fn the_size_is_known_while_a_batch_is_open() {
+    let tree = Tree::new();
+    let mut log = Log::default();
+    let (sender, size) = std::sync::mpsc::channel();
+    thread::scope(|scope| {
+        let mut batch = tree.batch();
+        batch.insert(b"key", log.append(b"key"), &log).unwrap();
+        scope.spawn(|| sender.send(tree.bytes()));
+        assert!(size.recv_timeout(std::time::Duration::from_secs(60)).unwrap() > 0);
+    });
+}
