@@ -37,7 +37,7 @@ pub use ingest::RemoteIngest;
 pub use kind::ServerKind;
 pub use link::{Effect, Link};
 pub use records::{Item, visit_records};
-pub use replies::{bytes, refusal, unexpected};
+pub use replies::{refusal, unexpected};
 pub use scan::{Pages, Seen, Selection, Times, now};
 pub use spread::ClusterIngest;
 pub use store::{RemoteStore, search_indexes, size};

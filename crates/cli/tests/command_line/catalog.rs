@@ -115,3 +115,18 @@ fn all_accepted_functions_can_be_restored() {
     at(port, &place, &["restore", "copy", "--replace"]).success();
     assert_eq!(shown(&run(&mut client, "FCALL c 0")), ":1");
 }
+
+#[test]
+fn a_replica_gets_the_definitions_and_the_keys_of_a_transaction() {
+    let places = [Place::new(), Place::new()];
+    let (_primary, mut primary, port) = serve_with(&places[0], &[]);
+    let (_replica, mut replica, _) = serve_with(&places[1], &[]);
+    run(&mut replica, &format!("REPLICAOF 127.0.0.1 {port}"));
+    aryavarth_testkit::eventually("the link is up", || replica.info("master_link_status") == "up");
+    for line in ["MULTI", "HSET a n 1", "FT.CREATE i SCHEMA n TAG", "HSET b n 2", "EXEC"] {
+        run(&mut primary, line);
+    }
+    assert_eq!(shown(&run(&mut primary, "WAIT 1 50000")), ":1");
+    assert!(shown(&run(&mut replica, "FT.SEARCH i * LIMIT 0 0")).contains(":2"));
+    assert_eq!(primary.info("sync_full"), "1");
+}

@@ -14,7 +14,7 @@ use aryavarth_resp::Args;
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
 
-pub(crate) use self::store::{CatalogStore, Locks};
+pub(crate) use self::store::{CatalogLock, CatalogStore};
 use crate::scripting::functions::Libraries;
 
 /// Each write is compared with the prefixes of all indexes.
@@ -22,7 +22,7 @@ const MAX_INDEXES: usize = 512;
 /// More than the bytes of any valid definition with its aliases.
 const LONGEST_INDEX: usize = 1 << 20;
 const TOO_MANY_INDEXES: CommandError =
-    CommandError::text("ERR the limit of 512 indexes and aliases is exceeded");
+    CommandError::limit("ERR the limit of 512 indexes and aliases is exceeded");
 pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
 const TOO_LARGE: CommandError = CommandError::text(
     "ERR the limit of 256 MiB of functions and definitions of indexes is exceeded",

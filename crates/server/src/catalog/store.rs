@@ -6,8 +6,9 @@
 //!  cluster         in the topology, as a shared setting: each node gets it with its heartbeats
 //! ```
 
+mod transaction;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_cluster::{Clustered, reserved};
@@ -22,26 +23,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
 
+pub(crate) use self::transaction::CatalogLock;
 use super::Catalog;
 use crate::psync::primary::state::Primary;
 use crate::topology_settings;
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-const BUSY: CommandError = CommandError::text(
-    "ERR another client is changing functions or indexes: send the command again",
-);
-
-/// Whether the caller has locked keys, as a transaction does.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Locks {
-    Free,
-    Held,
-}
-
 #[derive(Default)]
 pub(crate) struct CatalogStore {
     known: RwLock<Option<Known>>,
-    /// Held while the catalog is changed.
+    /// Held while the catalog is changed. It is taken before the lock of any key.
     changing: Mutex<()>,
     /// On a replicated server: the setting that the feed has got last.
     described: Mutex<Described>,
@@ -59,6 +49,22 @@ struct Known {
     epoch: u64,
     payload: Option<Vec<u8>>,
     catalog: Arc<Catalog>,
+    /// The catalog in the batch of a transaction, while that batch is in flight.
+    proposed: Option<Box<Known>>,
+}
+
+impl Known {
+    fn new(epoch: u64, payload: Option<Vec<u8>>, catalog: Arc<Catalog>) -> Known {
+        Known { epoch, payload, catalog, proposed: None }
+    }
+
+    /// A client that has seen the keys of a transaction must see its catalog, too.
+    fn newest(&self, store: &KvStore) -> &Arc<Catalog> {
+        let Some(proposed) = &self.proposed else { return &self.catalog };
+        let payload = proposed.payload.as_deref();
+        let is_applied = store.reader().read(FUNCTIONS, |entry| Some(entry.value) == payload);
+        if matches!(is_applied, Ok(Some(true))) { &proposed.catalog } else { &self.catalog }
+    }
 }
 
 impl CatalogStore {
@@ -71,7 +77,7 @@ impl CatalogStore {
         if let Some(known) = &*self.known.read()
             && known.epoch == epoch
         {
-            return Ok(Arc::clone(&known.catalog));
+            return Ok(Arc::clone(known.newest(&data.store)));
         }
         let payload = match &data.cluster {
             None => stored(&data.store)?,
@@ -90,7 +96,7 @@ impl CatalogStore {
             None => Catalog::default(),
         };
         let catalog = Arc::new(catalog);
-        *known = Some(Known { epoch, payload, catalog: Arc::clone(&catalog) });
+        *known = Some(Known::new(epoch, payload, Arc::clone(&catalog)));
         Ok(catalog)
     }
 
@@ -105,34 +111,29 @@ impl CatalogStore {
         primary: &Primary,
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
-        self.change_with(data, primary, Locks::Free, change)
-    }
-
-    /// As [`change`](CatalogStore::change), also in a transaction on its own thread.
-    pub(crate) fn change_with(
-        &self,
-        data: &Data,
-        primary: &Primary,
-        locks: Locks,
-        change: impl Fn(&mut Catalog) -> CommandResult,
-    ) -> CommandResult {
-        let _changing = match locks {
-            Locks::Free => self.changing.lock(),
-            // Another change may wait for the keys that the transaction has locked.
-            Locks::Held => self.changing.try_lock_for(LOCK_TIMEOUT).ok_or(BUSY)?,
-        };
+        let _changing = self.changing.lock();
         let Some(cluster) = &data.cluster else {
             let catalog = self.changed(data, &change)?;
             let payload = catalog.to_stored()?;
-            store_alone(data, &payload, locks)?;
-            let (payload, catalog) = (Some(payload), Arc::new(catalog));
-            *self.known.write() = Some(Known { epoch: 0, payload, catalog });
+            store_alone(data, &payload)?;
+            *self.known.write() = Some(Known::new(0, Some(payload), Arc::new(catalog)));
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
             let catalog = self.changed(data, &change)?;
             Ok(setting_of(&catalog.to_stored()?))
         });
+        self.announce(data, primary, cluster, outcome)
+    }
+
+    /// Ends a change in a cluster. One that has failed may still be committed.
+    fn announce(
+        &self,
+        data: &Data,
+        primary: &Primary,
+        cluster: &Clustered,
+        outcome: CommandResult,
+    ) -> CommandResult {
         self.describe(data, primary);
         // The next command of the client may go to another node.
         outcome.inspect(|()| topology_settings::broadcast(cluster))
@@ -231,11 +232,10 @@ fn setting(cluster: &Clustered) -> Option<String> {
 }
 
 /// Writes the catalog to the store of a single server.
-fn store_alone(data: &Data, payload: &[u8], locks: Locks) -> CommandResult {
+fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
     let queue = data.write_queues.of(QueueId::FIRST);
-    let proposed =
-        queue.lock_when(|state| locks == Locks::Held || !state.locks().cover_all()).propose(batch);
+    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
     Ok(data.await_commit(proposed)?)
 }

@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth::{Snapshot, Term, WriteBatch};
+use aryavarth::{KeyspaceNumber, Snapshot, Term, WriteBatch};
 use aryavarth_acl::Login;
 use aryavarth_acl::spec::Spec;
 use aryavarth_cluster::Clustered;
@@ -24,6 +24,7 @@ use aryavarth_data::memory::Held;
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_data::{Data, ReadFrom, Sender};
 use aryavarth_topology::Database;
+use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueId, Readiness,
@@ -73,6 +74,11 @@ pub(crate) struct Finished {
 impl Finished {
     pub fn has_writes(&self) -> bool {
         !self.batch.is_empty()
+    }
+
+    /// Adds the stored form of the catalog of a single server to the writes.
+    pub fn add_catalog(&mut self, stored: &[u8]) {
+        self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, stored);
     }
 
     /// Commits a unit that has used no keys, and so needs neither a lock nor a leader.

@@ -31,6 +31,7 @@ use aryavarth_write_path::BatchId;
 
 pub(super) use self::time::Allowance;
 use self::time::OwnThread;
+use crate::catalog::Catalog;
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -83,6 +84,15 @@ impl<'s> Unit<'s> {
     #[inline]
     pub fn memory(&mut self) -> &mut Charge<'s> {
         &mut self.memory
+    }
+
+    /// The catalog with the changes of this unit. Only a transaction that has locked it has a copy.
+    pub fn catalog(&mut self) -> Option<&mut Arc<Catalog>> {
+        self.thread.as_mut()?.catalog.as_mut()
+    }
+
+    pub(super) fn set_catalog(&mut self, catalog: Option<Arc<Catalog>>) {
+        self.thread.as_mut().expect("no worker locks the catalog").catalog = catalog;
     }
 
     /// Keeps an effect until the commit.
@@ -147,6 +157,14 @@ impl<'s> Unit<'s> {
 }
 
 impl ServerContext<'_, '_> {
+    /// The catalog as the unit sees it.
+    pub(crate) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
+        match self.turn.unit.catalog() {
+            Some(own) => Ok(Arc::clone(own)),
+            None => self.server().catalog.current(&self.server().data),
+        }
+    }
+
     /// Runs the commands of a script or a transaction. If `work` misses a record or ends with an error
     /// that [undoes](CommandError::undoes_unit) it, discards their writes, effects and replies.
     #[inline]

@@ -169,3 +169,18 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
         assert!(searches.join().unwrap() > 0);
     });
 }
+
+#[test]
+fn a_transaction_of_a_replicated_server_changes_definitions_or_keys_but_not_both() {
+    let cluster = replicated::start();
+    let exec = |lines: [&str; 2]| {
+        let mut client = connect(&cluster, roles(&cluster)[0]);
+        expect(&mut client, &[("MULTI", "OK"), (lines[0], "QUEUED"), (lines[1], "QUEUED")]);
+        ask(&mut client, "EXEC")
+    };
+    let refused = exec([CREATE, &book(1)]);
+    assert!(refused.contains("EXECABORT") && refused.contains("separately"), "{refused}");
+    assert_eq!(answer(&cluster, 0, "FT._LIST"), "[]");
+    assert_eq!(exec([CREATE, "FT.ALIASADD all books"]), "[OK OK]");
+    (0..3).for_each(|node| assert_eq!(answer(&cluster, node, "FT.SEARCH all *"), "[0]"));
+}

@@ -157,17 +157,13 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
 fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let libraries = &current(cx)?.libraries;
+    let libraries = &cx.catalog()?.libraries;
     let (library, number) =
         libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
     let keys = integer::parse_i64(&args[2])
         .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
     let keys = check_count(keys, args)?;
     run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
-}
-
-fn current(cx: &ServerContext<'_, '_>) -> Result<Arc<Catalog>, CommandError> {
-    cx.server().catalog.current(&cx.server().data)
 }
 
 /// Changes the libraries on another thread, while the connection waits.
@@ -263,7 +259,7 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         }
         number += 1;
     }
-    let libraries = &current(cx)?.libraries;
+    let libraries = &cx.catalog()?.libraries;
     let is_shown = |loaded: &&Arc<Loaded>| {
         let name = loaded.library.name().to_ascii_lowercase();
         pattern.as_ref().is_none_or(|pattern| pattern.matches(name.as_bytes()))
@@ -293,7 +289,7 @@ fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
 
 /// `FUNCTION DUMP`
 fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let catalog = current(cx)?;
+    let catalog = cx.catalog()?;
     cx.offload(reply, move |_, reply| {
         let entries: Vec<Entry> = catalog.libraries.loaded_entries().collect();
         reply.bulk(&rdb::encode_functions(&entries));
@@ -348,7 +344,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 
 /// `FUNCTION STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let libraries = &current(cx)?.libraries;
+    let libraries = &cx.catalog()?.libraries;
     reply.map(2);
     reply.bulk(b"running_script");
     match cx.server().scripting.running.oldest() {

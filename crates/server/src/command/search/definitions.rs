@@ -12,7 +12,7 @@ use aryavarth_topology::Database;
 use aryavarth_values::catalog::IfExists;
 
 use super::{IfMissing, UNKNOWN, find};
-use crate::catalog::{Catalog, INDEX_EXISTS, Locks, index_of_arguments};
+use crate::catalog::{Catalog, INDEX_EXISTS, index_of_arguments};
 use crate::command::Command;
 use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
@@ -101,17 +101,27 @@ fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
 }
 
 /// Changes the definitions on another thread, and replies `OK` once that is durable.
+/// A transaction changes its own copy, which commits with it.
 fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
     change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    let locks = if cx.mode == Mode::Transaction { Locks::Held } else { Locks::Free };
     let permissions = Permissions::of(cx);
-    cx.offload_ok(reply, move |server| {
-        let change = |catalog: &mut Catalog| permissions.guard(catalog, &change);
-        server.catalog.change_with(&server.data, &server.primary, locks, change)
-    })
+    let change = move |catalog: &mut Catalog| permissions.guard(catalog, &change);
+    if cx.mode == Mode::Single {
+        return cx.offload_ok(reply, |server| {
+            server.catalog.change(&server.data, &server.primary, change)
+        });
+    }
+    let own =
+        cx.turn.unit.catalog().ok_or(CommandError::text("ERR an index cannot be changed here"))?;
+    // A command that fails changes nothing.
+    let mut changed = Catalog::clone(own);
+    change(&mut changed)?;
+    *own = Arc::new(changed);
+    reply.ok();
+    Ok(())
 }
 
 /// Parses the arguments of `FT.CREATE`.
@@ -126,7 +136,7 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     let definition = parse(args)?;
     check_access(cx, &definition)?;
     // A change would replace stored functions that are invalid.
-    cx.server().catalog.current(&cx.server().data)?;
+    cx.catalog()?;
     // Only a source may replace an index: a client may lack permission for the old one.
     let may_replace = cx.session.sender.is_trusted();
     let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
@@ -186,8 +196,7 @@ fn drop_index(
         Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
-    let catalog = || cx.server().catalog.current(&cx.server().data);
-    if is_repeatable(cx) && catalog()?.find_index(&args[1]).is_none() {
+    if is_repeatable(cx) && cx.catalog()?.find_index(&args[1]).is_none() {
         reply.ok();
         return Ok(());
     }
@@ -299,7 +308,7 @@ fn take_alias(catalog: &mut Catalog, alias: &[u8]) -> bool {
 
 /// `FT._DUMP`
 fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    let catalog = cx.catalog()?;
     let permissions = Permissions::of(cx);
     cx.offload(reply, move |_, reply| {
         // A part of the definitions would look like all.
@@ -329,7 +338,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 
 /// `FT._LIST`
 fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    let catalog = cx.catalog()?;
     reply.set(catalog.indexes.len());
     for name in catalog.indexes.keys() {
         match str::from_utf8(name) {

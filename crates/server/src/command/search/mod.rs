@@ -43,7 +43,7 @@ fn find(
     name: &[u8],
     if_missing: IfMissing,
 ) -> Result<Arc<Definition>, CommandError> {
-    let catalog = cx.server().catalog.current(&cx.server().data)?;
+    let catalog = cx.catalog()?;
     let definition = catalog.find_index(name).ok_or_else(|| if_missing.error(name))?;
     check_access(cx, definition)?;
     Ok(Arc::clone(definition))

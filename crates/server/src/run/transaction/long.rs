@@ -6,14 +6,17 @@
 //! ```
 //!
 //! Other clients read committed data meanwhile, and write other keys.
+//!
+//! A transaction that changes definitions of indexes first locks the catalog, and edits a copy of it.
 
 use std::sync::Arc;
 
 use aryavarth_acl::spec::Spec;
-use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::session::Transaction;
 use aryavarth_connections::session::loan::Loan;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
+use aryavarth_data::Sender;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
@@ -21,10 +24,15 @@ use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::{Locked, QueueIds, WatchFlag};
 
-use super::are_unchanged;
-use crate::run::detached::Detached;
+use super::{aborted, are_unchanged};
+use crate::catalog::{Catalog, CatalogLock};
+use crate::run::detached::{Detached, Finished};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
+
+/// The catalog of a cluster is in the log of the meta group, and keys are in the log of their shard.
+const TWO_LOGS: &str = "a cluster or a replicated server cannot change definitions of indexes and \
+                        keys in one transaction: send them separately";
 
 struct LongTransaction {
     detached: Detached,
@@ -66,9 +74,7 @@ pub(super) fn start(
 
 impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        let queue_ids = QueueIds::only(self.detached.queue_id);
-        let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock());
-        let done = lock.and_then(|lock| self.perform(server, lock, reply));
+        let done = self.perform(server, reply);
         server.unwatch(self.watched);
         if let Some(mut session) = self.loan.end() {
             server.leave(&mut session);
@@ -91,13 +97,18 @@ impl LongTransaction {
         }
     }
 
-    /// Runs the commands, and commits them.
-    fn perform(
-        &self,
-        server: &Arc<Server>,
-        lock: WriteLock<'_>,
-        reply: &mut Reply<'_>,
-    ) -> CommandResult {
+    fn changes_catalog(&self) -> bool {
+        self.transaction.commands().any(|(spec, _)| {
+            spec.categories.contains(Categories::SEARCH) && spec.flags.contains(Flags::WRITE)
+        })
+    }
+
+    /// Takes the locks, runs the commands, and commits them.
+    fn perform(&self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+        let catalog = self.changes_catalog().then(|| server.catalog.lock(&server.data));
+        let catalog = catalog.transpose().map_err(|error| aborted(&error.to_string()))?;
+        let queue_ids = QueueIds::only(self.detached.queue_id);
+        let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock())?;
         let (watched, flag) = &self.watched;
         if !are_unchanged(&server.data.write_queues, watched, flag, server.data.store.now()) {
             reply.null_array();
@@ -109,8 +120,42 @@ impl LongTransaction {
         )?;
         let session = &mut self.loan.session();
         let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
+            cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
             super::run_all(cx, &self.transaction, self.resolver, reply)
+                .map(|()| cx.turn.unit.catalog().cloned())
         });
-        result.and_then(|()| self.detached.commit(server, lock, &self.keys(), finished))
+        match catalog.zip(result?) {
+            Some((catalog, edited)) if !Arc::ptr_eq(catalog.catalog(), &edited) => {
+                self.commit_with_catalog(server, (catalog, lock), edited, finished, session.sender)
+            }
+            _ => self.detached.commit(server, lock, &self.keys(), finished),
+        }
+    }
+
+    fn commit_with_catalog(
+        &self,
+        server: &Arc<Server>,
+        (catalog, lock): (CatalogLock<'_>, WriteLock<'_>),
+        edited: Arc<Catalog>,
+        mut finished: Finished,
+        sender: Sender,
+    ) -> CommandResult {
+        let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
+        let commit = |finished| self.detached.commit(server, lock, &self.keys(), finished);
+        let Some(cluster) = server.data.cluster.as_deref() else {
+            finished.add_catalog(&stored);
+            return catalog.commit_in_batch(edited, stored, || commit(finished));
+        };
+        // A source has committed both already, and its commands for indexes can be repeated.
+        if finished.has_writes() && !sender.is_trusted() {
+            return Err(aborted(TWO_LOGS));
+        }
+        self.detached.confirm(Some(cluster))?;
+        catalog.commit_in_topology(&server.data, &server.primary, cluster, &stored)?;
+        if finished.has_writes() {
+            return commit(finished);
+        }
+        finished.commit_without_keys(server);
+        Ok(())
     }
 }

@@ -5,6 +5,7 @@
 //! | a worker | monotonic, because other clients wait | the unit runs again on its own thread |
 //! | its own thread | CPU time, so waits for the disk are free | writers get `-BUSY`; a transaction is undone |
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
@@ -12,6 +13,7 @@ use aryavarth_data::error::{CommandError, CommandResult, LOST, Needs};
 use aryavarth_data::handles::access::Source;
 
 use super::Unit;
+use crate::catalog::Catalog;
 use crate::run::ServerContext;
 
 const SCRIPT_ON_WORKER: Duration = Duration::from_millis(5);
@@ -38,6 +40,8 @@ pub(super) struct OwnThread {
     read_at: Duration,
     is_busy: bool,
     has_killed_script: bool,
+    /// The copy of the catalog, if the unit may change it.
+    pub catalog: Option<Arc<Catalog>>,
 }
 
 impl OwnThread {
@@ -48,6 +52,7 @@ impl OwnThread {
             read_at: clock::monotonic(),
             is_busy: false,
             has_killed_script: false,
+            catalog: None,
         }
     }
 
