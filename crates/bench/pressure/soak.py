@@ -256,6 +256,56 @@ def slow_disks(run):
     run.note("failover", f"{time.monotonic() - killed:.1f} s; the status was {'ok' if is_ok else 'not ok'}")
 
 
+def time_under_load(run, event, server, action):
+    """Runs `action` while a server gets the mixed load."""
+
+    def timed():
+        began = time.monotonic()
+        action()
+        return time.monotonic() - began
+
+    done = ThreadPoolExecutor().submit(timed)
+    while not done.done():
+        run.load(server, "soak", run.options.interval)
+    run.note(event, f"{done.result():.1f} s")
+
+
+def catch_up(run):
+    """A follower misses some seconds of the mixed load, and catches up while it continues."""
+    found_replicated_server(run)
+    leader = leader_of(run)
+    follower = next(node for node in run.nodes if node is not leader)
+    run.load(leader, "fill-strings")
+    await_health(run, follower)
+    arguments = run.stop(follower, signal.SIGTERM)
+    run.load(leader, "soak", run.options.seconds)
+    run.spawn(follower, [*arguments, "--log-level", "debug"])
+    time_under_load(run, "follower caught up", leader, lambda: await_health(run, follower))
+    way = "a snapshot" if "snapshot installed shard=1" in follower.process.log.read_text() else "the log"
+    print(f"{'':12}by {way}; it has written {follower.disk_traffic()[1] >> 20} MB")
+    run.load(follower, "get-all", extra=["-f"])
+    if run.options.redis:
+        for node in run.nodes:
+            run.stop(node, signal.SIGKILL)
+        full_sync_of_redis(run)
+
+
+def full_sync_of_redis(run):
+    """With the same data and load, and without a limit of memory."""
+    with Container(run.scratch / "primary", 0) as primary, Container(run.scratch / "replica", 0) as replica:
+        for node in (primary, replica):
+            place = ["--dir", node.directory, "--bind", "127.0.0.1", "--port", node.port]
+            node.spawn([run.options.redis, *place, "--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", 0])
+            node.await_data()
+        run.load(primary, "fill-strings")
+
+        def sync():
+            replica.ask(f"REPLICAOF 127.0.0.1 {primary.port}")
+            wait_for("a full sync", lambda: replica.ask("ROLE")[3] == "connected", replica.process, timeout=TIMEOUT)
+
+        time_under_load(run, "full sync of Redis", primary, sync)
+
+
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
     scenarios = parser.add_subparsers(required=True)
@@ -263,6 +313,7 @@ def parse_options():
         ("keys", many_keys, 1, 100_000_000, 32, 2048, 30, "each load after the fill"),
         ("endurance", endurance, 3, 3_000_000, 0, 256, 3600, "the mixed load"),
         ("slow-disks", slow_disks, 3, 800_000, 0, 128, 20, "the overwrites"),
+        ("catch-up", catch_up, 3, 600_000, 0, 256, 30, "the follower's absence"),
     ]:
         own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
         own.set_defaults(scenario=scenario, nodes=nodes)
@@ -281,6 +332,8 @@ def parse_options():
             add("--iops", type=int, default=500, help="reads a second of each server")
         if scenario is many_keys:
             add("--read-all", action="store_true", help="reads each key in the end, besides counting them")
+        if scenario is catch_up:
+            add("--redis", metavar="PROGRAM", help="also times a full sync of this redis-server")
     return parser.parse_args()
 
 
