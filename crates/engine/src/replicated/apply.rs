@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 use super::codec::{Carries, EntryHeader};
 use super::tables::{Place, Replicas};
-use super::{LockedLogs, ReplicatedLog, each_effect};
+use super::{LockedLogs, ReplicatedLog, each_effect, read_ahead};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
@@ -103,6 +103,10 @@ impl ReplicatedLog {
             };
             if places.is_empty() {
                 return Ok(());
+            }
+            // A long backlog may have left the page cache.
+            if places.len() == APPLIED_AT_ONCE && core.contents.segments.memory.is_exceeded() {
+                read_ahead(&places);
             }
             let (mut applied, mut config, mut outcome) = (0, None, Ok(()));
             for place in &places {

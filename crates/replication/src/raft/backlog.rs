@@ -16,6 +16,8 @@ use crate::runtime::Moment;
 /// A measurement ends after this many effects, or after this time.
 const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
+/// Further small entries are counted together: a follower that catches up may store millions.
+const SINGLE_ENTRIES: usize = 4096;
 /// A replica that is faster than both reports nothing.
 const NOTABLE_TIME: Duration = Duration::from_millis(100);
 const NOTABLE_EFFECT_TIME: Duration = Duration::from_micros(100);
@@ -61,7 +63,11 @@ impl BacklogMeter {
         for entry in entries {
             if let Payload::Data(batch) = &entry.payload {
                 let effects = batch.len() as u64;
-                self.entries.push_back(Stored { index: entry.id.index, effects, at });
+                let (index, is_long) = (entry.id.index, self.entries.len() >= SINGLE_ENTRIES);
+                match self.entries.back_mut().filter(|it| is_long && it.effects < SAMPLE_EFFECTS) {
+                    Some(last) => (last.index, last.effects) = (index, last.effects + effects),
+                    None => self.entries.push_back(Stored { index, effects, at }),
+                }
                 self.effects += effects;
             }
         }

@@ -80,6 +80,7 @@ fn many_tiny_writes_need_no_snapshot() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_is_sent_if_it_is_smaller_than_the_missed_entries() {
     let mut scene = Scene::after_missing(200, 24_000);
     for machine in [MACHINES[0], MACHINES[1]] {
