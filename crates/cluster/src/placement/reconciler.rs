@@ -392,7 +392,8 @@ impl MetaLeadership {
         }
         if planted::copies_are_not_counted() {
             observed.broken.clear();
-            observed.nodes.values_mut().for_each(|it| *it = Reachability::Reachable);
+            let silent = observed.nodes.values_mut().filter(|it| **it == Reachability::Unreachable);
+            silent.for_each(|it| *it = Reachability::Reachable);
         }
         (observed, seen)
     }

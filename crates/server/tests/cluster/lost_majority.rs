@@ -68,3 +68,53 @@ fn a_replicated_server_continues_from_a_node_that_was_restarted() {
         cluster.run(0);
     });
 }
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
+    let mut cluster = replicated::start_with(Timeouts::Short);
+    // Without node 1, each write needs node 2.
+    cluster.kill(1);
+    await_replies(&cluster, 0, |key| format!("SET {key} old"), "OK");
+    cluster.run(1);
+    let heir = cluster.add();
+    cluster.await_whole();
+    let removed = cluster.id(2);
+    cluster.kill(2);
+    let remove = ["remove", &removed.to_string(), "--lost"];
+    eventually("it counts as lost", || cluster.operate(0, &remove).0 == Some(0));
+    for node in [0, 1, heir] {
+        cluster.await_status(node, "it is not removed", |status| {
+            status["nodes"].as_array().unwrap().iter().all(|node| node["id"] != removed)
+        });
+    }
+    let spare = cluster.add();
+    cluster.await_whole();
+    [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
+
+    // The removed node has never heard of the only survivor.
+    cluster.set_join(Some(cluster.peer(spare).to_owned()));
+    cluster.run(2);
+    cluster.await_log(2, "is no member any more", 1);
+    let (_, plan) = cluster.operate(spare, &["recover"]);
+    assert!(plan.contains("becomes a member again") && plan.contains("IS OUTDATED"), "{plan}");
+    let code = &plan.split_once("--confirm ").unwrap().1[..8];
+    let (exit, said) = cluster.operate(spare, &["recover", "--confirm", code]);
+    assert_eq!(exit, Some(0), "{said}");
+    await_replies(&cluster, spare, |key| format!("GET {key}"), "old");
+
+    // The lost nodes start without reaching a survivor, and forget the last one.
+    let forgotten = cluster.id(spare).to_string();
+    [2, spare].into_iter().for_each(|node| cluster.kill(node));
+    [0, 1, heir].into_iter().for_each(|node| cluster.run(node));
+    let remove = ["remove", &forgotten, "--lost"];
+    eventually("it counts as lost", || cluster.operate(0, &remove).0 == Some(0));
+    await_replies(&cluster, 0, |key| format!("SET {key} stale"), "OK");
+    [0, 1, heir].into_iter().for_each(|node| cluster.allow_exit(node));
+    [2, spare].into_iter().for_each(|node| cluster.run(node));
+    for node in [0, 1, heir] {
+        assert_ne!(cluster.await_end(node), Some(0));
+        assert!(cluster.has_said(node, "recovered without node") > 0, "{}", cluster.said(node));
+    }
+    await_replies(&cluster, 2, |key| format!("GET {key}"), "old");
+}

@@ -139,6 +139,13 @@ fn the_second_survivor_of_a_recovery_keeps_its_copy() {
     check_keys(&mut session, "");
 }
 
+#[test]
+#[should_panic(expected = "node 5 erases its copy of shard 1")]
+fn an_erasure_that_does_not_wait_is_found() {
+    plant(Some(Planted::CopiesNotCounted));
+    the_second_survivor_of_a_recovery_keeps_its_copy();
+}
+
 /// A node fails at some moment of a repair. It returns, or is removed as lost.
 fn fail_during_a_repair(seed: u64) {
     let mut random = Random::new(seed);
