@@ -239,7 +239,7 @@ fn an_evicted_key_that_returns_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
-    let (_, violation) = find(Planted::BacklogNotReported, 3);
+    let (_, violation) = find(Planted::BacklogNotReported, FIRST_REPLICATED_SEED + 3);
     assert!(violation.contains("the status was ok"), "{violation}");
 }
 

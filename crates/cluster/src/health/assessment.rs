@@ -88,6 +88,15 @@ fn catching_up(copies: &Copies) -> impl Iterator<Item = u64> {
     copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
 }
 
+/// The nodes whose copies of data run, but cannot replace another one. A narrow link can make a copy
+/// silent, because its entries time out.
+fn nodes_behind(copies: &BTreeMap<ShardId, Copies>) -> BTreeSet<u64> {
+    let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
+    let missing = of_data.flat_map(|(_, copies)| &copies.missing);
+    let running = missing.filter(|it| it.reason.is_catching_up() || it.reason == Missing::Silent);
+    running.map(|copy| copy.node).collect()
+}
+
 impl Evidence<'_> {
     pub fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
@@ -170,7 +179,7 @@ impl Evidence<'_> {
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
-        let behind = copies.values().flat_map(catching_up).collect();
+        let behind = nodes_behind(&copies);
         Summary { state, moves, problems, outages, behind }
     }
 

@@ -3,7 +3,7 @@
 //! It judges them as the status does, but by fresh reports of the leaders. They must also have all
 //! entries that were committed at the request: a burst of writes takes seconds to show as a delay.
 //!
-//! It waits only for copies that are catching up. Otherwise no cluster could be stopped as a whole.
+//! It waits only for copies that run. Otherwise no cluster could be stopped as a whole.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +80,6 @@ async fn others(member: &Member, group: &Group, goal: Option<u64>) -> Others {
         let lag = led.lag.get(&node.0).copied().unwrap_or(0);
         match missing_for_leader(&led, node, member.timing()) {
             None if led.last.and_then(|last| last.checked_sub(lag)) >= goal => ready += 1,
-            Some((reason, _)) if !reason.is_catching_up() => {}
             _ => late.push(node),
         }
     }
@@ -107,10 +106,12 @@ async fn report(member: &Member, group: &Group) -> Option<LeaderReport> {
     }
 }
 
-/// A node that has just stopped does not count as silent yet, so it is asked.
+/// Asks the node. One that has just stopped is not silent yet, and one behind a narrow link may be.
 async fn can_catch_up(member: &Member, node: NodeId) -> bool {
     match ask(member, node, &PeerRequest::Health).await {
-        Some(PeerResponse::Health(health)) => !health.leaving && !health.disk_full,
+        Some(PeerResponse::Health(health)) => {
+            !health.leaving && !health.disk_full && !health.has_stopped_replicas
+        }
         // A congested link may delay the answer.
         _ => member.known().summary.behind.contains(&node.0),
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth::Fullness;
-use aryavarth_replication::Node;
+use aryavarth_replication::{Node, Role};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -84,6 +84,9 @@ impl LocalHealth {
                 .map(|group| group.shard().0)
                 .chain(self.context.shards.odd())
                 .collect(),
+            has_stopped_replicas: groups
+                .iter()
+                .any(|group| group.leadership().borrow().role == Role::Stopped),
             slow_sync_ms: self.slow_sync_ms(),
         }
     }

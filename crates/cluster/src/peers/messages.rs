@@ -184,6 +184,7 @@ pub struct Health {
     pub clock_wrong: bool,
     /// Also true while that is in doubt.
     pub loses_large_packets: bool,
+    pub has_stopped_replicas: bool,
     /// Shards with an entry that the node cannot apply, or with an odd replica.
     pub blocked: BTreeSet<u16>,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
@@ -282,6 +283,7 @@ impl Heartbeat {
             disk_full: self.disk_full,
             clock_wrong: self.clock.is_wrong(),
             loses_large_packets: self.loses_large_packets,
+            has_stopped_replicas: !self.stopped.is_empty(),
             blocked: self.blocked.clone(),
             slow_sync_ms: self.slow_sync_ms,
         }

@@ -225,7 +225,7 @@ impl State {
                     match &write {
                         Write::Append(entries) => self.backlog.push(entries, Moment::now()),
                         Write::TruncateAfter(last) => {
-                            self.backlog.truncate_after(last.map(|id| id.index))
+                            self.backlog.truncate_after(last.map(|id| id.index));
                         }
                         _ => {}
                     }
