@@ -11,7 +11,7 @@ use aryavarth_values::{rdb, types};
 
 use super::kind::ServerKind;
 use super::link::{Aborted, Effect, Link};
-use super::replies::{refusal, refused};
+use super::replies::{is_undone_by_record, refusal, refused};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
@@ -120,13 +120,42 @@ impl RemoteIngest {
             (self.broken, self.silent) = (true, true);
             return Err(refused);
         }
-        self.link.executed(operations.len())?.map_err(|Aborted { error, command }| {
-            let failure = refusal(&error, self.link.endpoint());
-            match command.and_then(|number| operations.get(number)) {
-                Some(operation) => failure.prefixed(&named(operation.key())),
-                None => failure,
-            }
-        })
+        let Aborted { error, command } = match self.link.executed(operations.len())? {
+            Ok(replies) => return Ok(replies),
+            Err(aborted) => aborted,
+        };
+        let failure = refusal(&error, self.link.endpoint());
+        match command.and_then(|number| operations.get(number)) {
+            Some(operation) => Err(failure.prefixed(&named(operation.key()))),
+            None if is_undone_by_record(&error) && !self.broken => self.repeat_singly(operations),
+            None => Err(failure),
+        }
+    }
+
+    /// Sends an undone batch without a transaction, so that only its unfit records fail. The later
+    /// batches follow it again, because they may have newer values of its keys.
+    fn repeat_singly(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
+        let replies = self.exchange_singly(operations).inspect_err(|_| {
+            self.broken = true;
+            self.silent = true;
+        })?;
+        std::mem::take(&mut self.sent).into_iter().for_each(|later| self.submit(later.batch));
+        Ok(replies)
+    }
+
+    fn exchange_singly(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
+        for later in &self.sent {
+            let count = later.batch.len();
+            // `MULTI` and `EXEC` have replies, too.
+            let replies = if count == 1 { 1 } else { count + 2 };
+            (0..replies).try_for_each(|_| self.link.reply(Effect::Writes).map(drop))?;
+        }
+        let mut packed = Vec::new();
+        for operation in operations {
+            command(operation, self.payloads).pack_into(&mut packed);
+        }
+        self.link.send(&packed).map_err(|broken| self.link.lost(&broken, Effect::Writes))?;
+        operations.iter().map(|_| self.link.reply(Effect::Writes)).collect()
     }
 }
 

@@ -435,3 +435,19 @@ fn no_way_out_of_a_server_skips_a_corrupt_record() {
     let mut import = crate::aryavarth();
     import.current_dir(to.path("")).args(["import", "--from", &from.url()]).assert().failure();
 }
+
+#[test]
+fn a_record_above_a_limit_of_the_server_fails_alone_and_later_values_win() {
+    let place = Place::new();
+    let (_server, _, port) = serve_with(&place, &["--max-key-length", "16"]);
+    let line = |number: usize| match number {
+        5 => "a-key-that-is-too-long\tx\n".to_owned(),
+        _ if number.is_multiple_of(100) => format!("often\t{number}\n"),
+        _ => format!("{number}\tx\n"),
+    };
+    let file = place.path("a.tsv");
+    fs::write(&file, (0..2500).map(line).collect::<String>()).unwrap();
+    let output = at(port, &place, &["import", file.to_str().unwrap()]).code(14);
+    output.stderr(contains("after 5 records (and 2,494 later ones): key \"a-key-that"));
+    at(port, &place, &["get", "often"]).stdout(contains("2400"));
+}
