@@ -12,6 +12,7 @@ Needs Python 3.8, redis-benchmark, strace and valgrind.
 
 import argparse
 import contextlib
+import hashlib
 import statistics
 import subprocess
 import tempfile
@@ -25,10 +26,12 @@ from processes import ServerProcess, free_port, wait_for  # `suite` adds its fol
 REQUESTS = 16_000
 TIMED_REQUESTS, ROUNDS = 100_000, 51
 VALUE = "x" * 64
+SCRIPT = "return redis.call('GET', KEYS[1])"
 # In this order, on one server: later commands read what earlier ones have written.
 COMMANDS = [
     f"SET key:__rand_int__ {VALUE}",
     "GET key:__rand_int__",
+    f"EVALSHA {hashlib.sha1(SCRIPT.encode()).hexdigest()} 1 key:__rand_int__",
     "INCR counter:__rand_int__",
     f"HSET hash field:__rand_int__ {VALUE}",
     "HGET hash field:__rand_int__",
@@ -62,6 +65,8 @@ def server(command, directory):
 
     try:
         wait_for("the server answers", answers, process)
+        with Connection(port) as client:
+            client.call("SCRIPT", "LOAD", SCRIPT)
         yield port, process
     finally:
         process.stop()

@@ -106,7 +106,7 @@ settings! {
         /// Maximum number of keys that the server remembers for client-side caching; 0 for no limit
         "tracking-table-max-keys" tracking_table_max_keys: u32 =
             1_000_000, [0, MAX_INT] "keys", Live;
-        /// Duration after which a script counts as too long: others that need its keys get `-BUSY`
+        /// CPU time after which a script counts as too long: others that need its keys get `-BUSY`
         "busy-reply-threshold" busy_reply_threshold: Milliseconds =
             Milliseconds(5000), [0, i64::MAX] "milliseconds", Live;
         /// Maximum memory of the scripts of a thread
