@@ -75,6 +75,12 @@ impl Turn<'_> {
         spec: &'static Registered,
         args: Args<'_>,
     ) -> Result<NeededLeadership, Halt> {
+        if self.server.cluster.is_none() {
+            return match spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
+                true => Err(RESERVED.into()),
+                false => Ok(NeededLeadership::None),
+            };
+        }
         let flow = match RoutedRequest::new(self, session, spec, args).route() {
             Route::Here(needed) => return Ok(needed),
             Route::Later(wait) => Flow::Retry(wait),
@@ -113,21 +119,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         RoutedRequest { server: turn.server, turn, session, spec, args }
     }
 
-    /// Decides where a command runs.
-    pub(crate) fn route(&mut self) -> Route {
+    /// Decides where a command runs in a cluster.
+    fn route(&mut self) -> Route {
         #[cfg(feature = "simulated-cluster")]
         if let Some(needed) = self.session.waiting.delayed.take() {
             return Route::Here(needed);
-        }
-        if self.server.cluster.is_none() {
-            return match self
-                .spec
-                .keys(&self.args)
-                .any(|key| reserved::is_reserved(&self.args[key]))
-            {
-                true => Route::Refused(RESERVED),
-                false => Route::Here(NeededLeadership::None),
-            };
         }
         if self.server.is_starting()
             && self.session.sender == Sender::Client

@@ -28,7 +28,7 @@ use aryavarth_write_path::{State, WatchFlag, WriteQueues, planted};
 
 pub(crate) use self::long::is_long;
 use super::unit::Allowance;
-use super::{Entry, Resolver, denial};
+use super::{Resolver, denial};
 use crate::proxy::replicated::Replicated;
 use crate::run::ServerContext;
 use crate::server::Server;

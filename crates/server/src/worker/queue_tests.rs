@@ -156,7 +156,10 @@ fn a_transaction_stays_with_its_queue() {
     let expected = ["+OK", "+OK", "+OK", "+OK", queued, "*-1", "$1", "b"];
     assert_eq!(answers(&lines), expected);
     let refused = answers(&["MULTI", "SET 1 a", "FLUSHALL", "EXEC"]);
-    assert!(refused[5].starts_with("-ERR a transaction removes keys of one shard"), "{refused:?}");
+    assert!(
+        refused[3].contains("discarded because of: a transaction removes keys of one"),
+        "{refused:?}"
+    );
 }
 
 #[test]

@@ -318,7 +318,8 @@ fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
     let mut user = Client::new(&test);
     let mut writer = Client::new(&test);
     user.push(1000);
-    user.call("MSET 7 a 8 b");
+    let pairs: Vec<String> = (0..100).map(|key| format!("{key} text")).collect();
+    user.call(&format!("MSET {}", pairs.join(" ")));
     user.call(&format!("CONFIG SET busy-reply-threshold {}", THRESHOLD.as_millis()));
     // The loops let the server check the time. `HELLO` moves the transaction at once.
     let script = "for i = 1, 5000 do end \
@@ -334,6 +335,6 @@ fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
     std::thread::sleep(THRESHOLD + THRESHOLD / 4);
     drop(held);
     let Reply::Array(replies) = user.reply() else { panic!("the transaction was undone") };
-    assert_eq!(replies[1..], [Reply::Integer(2), Reply::Integer(1)]);
+    assert_eq!(replies[1..], [Reply::Integer(100), Reply::Integer(1)]);
     assert_eq!(writer.reply(), Reply::Integer(1));
 }
