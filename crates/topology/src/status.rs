@@ -43,7 +43,7 @@ pub struct Summary {
     pub problems: Vec<Problem>,
     /// Unavailable shards.
     pub outages: Vec<ShardOutage>,
-    /// Nodes with a copy that [is catching up](Missing::is_catching_up).
+    /// Nodes with a copy of data that runs, but cannot replace another one yet.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub behind: BTreeSet<u64>,
 }

@@ -145,8 +145,15 @@ impl BatchWriter {
             }
             let hash = self.contents.hash(operation.key);
             let keyspace = self.contents.keyspace(operation.keyspace, &guard).ok()?;
+            let wanted = (keyspace, hash, operation.key);
+            // Writing the value is cheaper than waiting for the old one, which is rarely the same.
+            if self.contents.segments.memory.is_exceeded()
+                && previous::is_cold(&self.contents, &guard, wanted)
+            {
+                return None;
+            }
             // Corruption is reported when the entry is applied.
-            let found = previous::find(&self.contents, &guard, (keyspace, hash, operation.key));
+            let found = previous::find(&self.contents, &guard, wanted);
             Some((number, self.hold_value(&guard, &operation, found.ok()?)?))
         };
         operations.enumerate().filter_map(held).collect()

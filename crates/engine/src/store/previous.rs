@@ -70,6 +70,14 @@ pub fn is_skipped(
         .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
 }
 
+/// Whether a search for a key would wait for the device.
+pub fn is_cold(contents: &Contents, guard: &Guard, (keyspace, hash, key): Wanted<'_>) -> bool {
+    let is_cold = |location: Location| {
+        Ok::<_, ()>(!contents.segment(location, guard).is_resident(guard, location.offset()))
+    };
+    keyspace.index.find(guard, hash, key, is_cold) != Ok(None)
+}
+
 /// Finds the record of one key.
 ///
 /// # Errors

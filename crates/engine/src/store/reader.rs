@@ -137,12 +137,8 @@ impl Reader<'_> {
     pub fn set_needs_disk(&self, key: &[u8]) -> bool {
         let (contents, replicas) = (self.keyspace.contents(), &self.keyspace.core().replicas);
         let wanted = (&*self.keyspace.state, contents.hash(key), key);
-        let is_cold = |location: crate::ids::Location| {
-            let segment = contents.segment(location, &self.guard);
-            Ok::<_, ()>(!segment.is_resident(&self.guard, location.offset()))
-        };
         super::previous::displaceable(contents, replicas, &self.guard, wanted).is_none()
-            && wanted.0.index.find(&self.guard, wanted.1, key, is_cold) != Ok(None)
+            && super::previous::is_cold(contents, &self.guard, wanted)
     }
 
     /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.

@@ -296,11 +296,12 @@ fn the_memory_of_displaced_entries_is_limited() {
 #[test]
 fn an_entry_is_applied_without_reading_the_old_record() {
     let [a, b, _] = twins();
-    for (writer, expected) in [(&a, "new"), (&b, "new old")] {
+    let long = "n".repeat(crate::limits::LONG_VALUE);
+    for (writer, expected) in [(&a, long.clone()), (&b, format!("{long} old"))] {
         let (disk, store) = with_cold(&a);
         let (log, id) = (store.create_replica(ShardId(1)).unwrap(), EntryId::new(1, 0));
         let mut batch = WriteBatch::new();
-        batch.set(writer, "new");
+        batch.set(writer, &long);
         log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
         assert!(!store.reader().set_needs_disk(writer.as_bytes()));
         log.apply(id.index).unwrap();
