@@ -26,8 +26,17 @@ impl SimStore {
         SimStore::on(SimDisk::new(), shard)
     }
 
+    /// As `new`, with segments that have room for the states of many groups.
+    pub fn for_many_groups(shard: ShardId) -> SimStore {
+        SimStore::with(Options::tiny().segment_size(256 << 10), SimDisk::new(), shard)
+    }
+
     fn on(disk: SimDisk, shard: ShardId) -> SimStore {
-        let options = Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()));
+        SimStore::with(Options::tiny(), disk, shard)
+    }
+
+    fn with(options: Options, disk: SimDisk, shard: ShardId) -> SimStore {
+        let options = options.durability(Durability::Os).disk(Arc::new(disk.clone()));
         let store = KvStore::open_with(Path::new("/node"), options).expect("it opens");
         let nodes = EngineStore::new(store.clone(), Arc::new(move |_: &[u8]| shard));
         SimStore { disk, store, nodes }

@@ -187,11 +187,15 @@ impl Cluster {
     }
 
     pub async fn start_with(size: u8, timing: Timing) -> Cluster {
+        Cluster::without_nodes(timing).found(size).await
+    }
+
+    pub fn without_nodes(timing: Timing) -> Cluster {
         let links = Arc::<Links>::default();
         let host = Host::new(0, Duration::from_secs(3_600), 1_000_000, PACE);
         let network = SimNetwork::new(links.clone());
         let simulation = Some(Simulation { network, links, _host_of_test: host.make_current() });
-        Cluster { processes: Vec::new(), port: 1, tls: None, timing, simulation }.found(size).await
+        Cluster { processes: Vec::new(), port: 1, tls: None, timing, simulation }
     }
 
     /// `size` nodes with real connections.

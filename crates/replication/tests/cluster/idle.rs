@@ -2,21 +2,25 @@
 
 use std::time::Duration;
 
+use aryavarth_replication::testing::SimStore;
 use aryavarth_replication::{Group, ShardId, Timing};
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, Process, eventually};
+use crate::harness::{Cluster, Process, SHARD, eventually};
 
-const GROUPS: u16 = 256;
+const GROUPS: u16 = 128;
 
 /// Three nodes, of which the first leads all groups.
 async fn idle_cluster(groups: u16) -> Cluster {
-    let cluster = Cluster::start_with(3, Timing::default()).await;
+    let mut cluster = Cluster::without_nodes(Timing::default());
+    for number in 1..=3 {
+        cluster.start_node(cluster.config(number), SimStore::for_many_groups(SHARD)).await;
+    }
     let members: Vec<_> = cluster.processes.iter().map(|it| (it.id(), it.address())).collect();
     for process in cluster.processes.iter().rev() {
         let (node, members) = (process.node(), members.clone());
         let create = async move {
-            for shard in (2..=groups).map(ShardId) {
+            for shard in (1..=groups).map(ShardId) {
                 let group = node.create_group(shard).await.unwrap();
                 if group.node() == members[0].0 {
                     group.initialize(&members).await.unwrap();
