@@ -33,6 +33,9 @@ use super::client::{Answer, LEADER_TIMEOUT, RETRY_DELAY, ask};
 use super::requests::{Condition, ForwardedRequests, Harm, encode};
 use crate::server::Server;
 
+/// Consecutive checks in which a node must have lost a shard before its answer is not awaited.
+const DEPOSED_CHECKS: u32 = 10;
+
 const INCOMPLETE: CommandError =
     CommandError::text("CLUSTERDOWN The command needs all shards, and a leader does not answer");
 const MALFORMED: CommandError = CommandError::text("ERR another node has sent a malformed reply");
@@ -205,14 +208,35 @@ impl KeyspaceRequest {
         requests: ForwardedRequests,
     ) -> Answer {
         let Some(leader) = leader else { return Answer::NotReached };
-        let body = encode(&requests.under(Condition::Leads(shards))).into();
-        // The time depends on the number of keys. The connection to a failed node ends by itself.
-        match ask(&self.server, &self.member, leader, &body, Timeout::NEVER).await {
+        let body = encode(&requests.under(Condition::Leads(shards.clone()))).into();
+        // The time depends on the number of keys.
+        let answer = tokio::select! {
+            biased;
+            answer = ask(&self.server, &self.member, leader, &body, Timeout::NEVER) => answer,
+            () = self.await_deposed(leader, &shards) => Answer::Missing,
+        };
+        match answer {
             // No script writes these replies, so their text is reliable.
             Answer::Replies(bytes) if bytes.starts_with(b"-TRYAGAIN ") => {
                 Answer::Retry(String::new())
             }
             answer => answer,
+        }
+    }
+
+    /// Ends a while after `leader` has lost one of these shards, as a frozen node does.
+    async fn await_deposed(&self, leader: NodeId, shards: &[NamedShard]) {
+        let Some(cluster) = self.server.cluster.as_deref() else { return };
+        let leads = || {
+            let view = cluster.views.newest();
+            let mut ids = shards.iter().map(NamedShard::id);
+            ids.all(|id| view.leaders.get(&id) == Some(&leader) && view.may_be_led(id))
+        };
+        let interval = self.member.timing().of(LEADER_TIMEOUT) / DEPOSED_CHECKS;
+        let mut failed = 0;
+        while failed < DEPOSED_CHECKS {
+            tokio::time::sleep(interval).await;
+            failed = if leads() { 0 } else { failed + 1 };
         }
     }
 
