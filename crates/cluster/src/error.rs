@@ -18,7 +18,7 @@ pub enum NodeError {
     /// The store has lost the node's replicas. The node must not go on under its id.
     #[error(
         "node {node} had replicas, and the store in {directory} has none: its log was lost. Remove the node from \
-         its cluster (`aryavarth cluster remove {node} --lost`), empty the directory and let it join again"
+         its cluster (`aryavarth cluster remove {node} --lost`), and let it join again with a new directory"
     )]
     LostStore { node: NodeId, directory: PathBuf },
     /// The disk was rolled back: the node has forgotten writes that it acknowledged. It must not go

@@ -46,11 +46,11 @@ pub enum Error {
     NotLeaving { node: NodeId, state: NodeState },
     /// Draining the node would leave a group with fewer copies.
     #[error(
-        "without node {node} {} would have {left} {} instead of {now}: {}, or say FORCE (--force); if \
-         the node is dead, remove it as LOST (--lost)",
-        losing(*.shard), copies(*.left), instead(*.shard, *.now, *.required)
+        "without node {node} {} would have {left} {} instead of {now}: add a node first, or say \
+         FORCE (--force); if the node is dead, remove it as LOST (--lost)",
+        losing(*.shard), copies(*.left)
     )]
-    GivesUpCopies { node: NodeId, shard: ShardId, now: usize, left: usize, required: usize },
+    GivesUpCopies { node: NodeId, shard: ShardId, now: usize, left: usize },
     /// The node still has replicas, or is about to get one.
     #[error("node {node} has a replica of shard {shard}; wait until it has moved")]
     NodeInUse { node: NodeId, shard: ShardId },
@@ -97,13 +97,4 @@ fn losing(shard: ShardId) -> &'static str {
 
 fn copies(count: usize) -> &'static str {
     if count == 1 { "copy" } else { "copies" }
-}
-
-/// What to do instead. The replication factor does not apply to the meta group, and a shard that
-/// lacks copies must not lose more.
-fn instead(shard: ShardId, now: usize, required: usize) -> &'static str {
-    match shard == META_GROUP || now < required {
-        true => "add a node first",
-        false => "add a node first, lower the factor (CLUSTER REPLICATION-FACTOR)",
-    }
 }

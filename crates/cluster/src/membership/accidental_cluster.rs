@@ -78,7 +78,7 @@ impl AccidentalClusterDetector {
         let (cluster, node) = self.node.roster().mistaken_for()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
-             empty it and start with --join, once node {node} is removed there as lost; or take another address"
+             move it away and start with --join, once node {node} is removed there as lost; or take another address"
         ))
     }
 
@@ -88,7 +88,7 @@ impl AccidentalClusterDetector {
             if matches!(greeting, Err(Error::Refused(Refusal::AnotherCluster))) {
                 return Some(format!(
                     "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
-                     join: empty it and start with --join again, or start it without"
+                     join: move it away and start with --join again, or start it without"
                 ));
             }
         }

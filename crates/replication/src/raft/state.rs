@@ -239,7 +239,7 @@ impl State {
                 // The follower may have voted, or acknowledged entries that no other node has.
                 Output::Lost { follower, entry } => tracing::error!(
                     "node {follower} lost acknowledged log entries (shard {shard}, entry {}): its disk was probably \
-                     restored from an older copy, and writes may be lost. Never restore a node's directory: empty it \
+                     restored from an older copy, and writes may be lost. Never restore a node's directory: move it away \
                      and let the node join again",
                     entry.index.0
                 ),

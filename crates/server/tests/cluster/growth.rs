@@ -108,7 +108,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
         let reply = asked.ask(&["CLUSTER", order, &named]).unwrap();
         let Reply::Error(error) = &reply else { panic!("{order}: {reply:?}") };
         assert!(error.contains("each shard would have 1 copy instead of 3"), "{error}");
-        assert!(error.contains("CLUSTER REPLICATION-FACTOR") && error.contains("FORCE"), "{error}");
+        assert!(error.contains("add a node first") && error.contains("FORCE"), "{error}");
     }
     let (code, said) = cluster.operate(0, &["drain", &named]);
     assert_eq!(code, Some(14), "{said}");

@@ -36,10 +36,7 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
     });
     // If several groups would lose as much, a shard is reported rather than the meta group.
     match losses.min_by_key(|(left, shard, _)| (*left, *shard == META_GROUP)) {
-        Some((left, shard, now)) => {
-            let required = topology.required_copies(shard).get().into();
-            Err(Error::GivesUpCopies { node, shard, now, left, required })
-        }
+        Some((left, shard, now)) => Err(Error::GivesUpCopies { node, shard, now, left }),
         None => Ok(()),
     }
 }
@@ -65,7 +62,7 @@ mod tests {
     fn loss(topology: &Topology, node: u64) -> Option<(u16, usize, usize)> {
         match check_drain(topology, NodeId(node)) {
             Ok(()) => None,
-            Err(Error::GivesUpCopies { node: of, shard, now, left, .. }) if of == NodeId(node) => {
+            Err(Error::GivesUpCopies { node: of, shard, now, left }) if of == NodeId(node) => {
                 Some((shard.0, now, left))
             }
             Err(error) => panic!("{error}"),
@@ -78,7 +75,8 @@ mod tests {
         assert_eq!(loss(&topology, 3), Some((1, 3, 1)));
         let text = check_drain(&topology, NodeId(3)).unwrap_err().to_string();
         assert!(text.contains("1 copy instead of 3"), "{text}");
-        assert!(text.contains("CLUSTER REPLICATION-FACTOR") && text.contains("FORCE"), "{text}");
+        // Another node may be dead, and a lower factor would then drop one of two copies.
+        assert!(!text.contains("factor") && text.contains("FORCE"), "{text}");
     }
 
     #[test]
@@ -111,7 +109,6 @@ mod tests {
         assert_eq!(loss(&topology, 3), Some((0, 3, 1)));
         let text = check_drain(&topology, NodeId(3)).unwrap_err().to_string();
         assert!(text.contains("the meta group would have 1 copy instead of 3"), "{text}");
-        assert!(!text.contains("factor"), "{text}");
     }
 
     #[test]
@@ -129,8 +126,6 @@ mod tests {
         put(&mut topology, 3, NodeState::Gone);
         assert_eq!(loss(&topology, 3), None);
         assert_eq!(loss(&topology, 2), Some((1, 2, 1)));
-        let text = check_drain(&topology, NodeId(2)).unwrap_err().to_string();
-        assert!(!text.contains("factor"), "{text}");
         // Three replicas would be kept, two of them on gone nodes.
         let mut topology = holding(5, 5, &[1, 2, 3, 4, 5]);
         put(&mut topology, 4, NodeState::Gone);
