@@ -3,6 +3,7 @@
 
 use aryavarth::disk::sim::Random;
 use aryavarth::planted::{Planted, plant};
+use aryavarth_sim::simulation::{LinkFault, MachineId};
 
 use super::recovery::{await_table, begin, check_keys, expect, perform, recover};
 use super::script::Session;
@@ -68,6 +69,38 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !crash 4; !sleep 3000ms");
     expect(&mut session, "~!admin remove 3 lost", "OK");
     await_voters(&mut session, "1 2 5");
+}
+
+/// Sends `order`, and waits until shard 1 is being copied to node 4 over a narrow link.
+fn begin_slow_copy(session: &mut Session, order: &str) {
+    let write = format!("~> SET large {}", "x".repeat(20_000));
+    expect(session, &write, "OK");
+    let links = (1..=3).map(|from| ((MachineId(from), MachineId(4)), LinkFault::Narrow(8_000)));
+    session.cluster().set_faults(links.collect());
+    expect(session, &format!("~!admin {order}"), "OK");
+    await_table(session, |table| {
+        table.lines().any(|line| line.starts_with("shard 1") && line.contains("moves"))
+    });
+}
+
+#[test]
+fn a_rebuild_continues_elsewhere_if_its_spare_node_dies() {
+    let mut session = three_nodes();
+    perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !sleep 3000ms");
+    begin_slow_copy(&mut session, "remove 3 lost");
+    perform(&mut session, "!crash 4");
+    await_voters(&mut session, "1 2 5");
+}
+
+#[test]
+fn a_node_that_dies_during_a_drain_can_be_drained_too() {
+    let mut session = three_nodes();
+    perform(&mut session, "!start 4 5; !sleep 4000ms");
+    begin_slow_copy(&mut session, "drain 2");
+    perform(&mut session, "!crash 3; !sleep 3000ms; !repair; !sleep 3000ms");
+    assert!(session.perform("!table").contains("shard 1 on 1 2 3,"));
+    expect(&mut session, "~!admin drain 3", "OK");
+    await_voters(&mut session, "1 4 5");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! | the voters of the outcome | remove leftover learners, then `FinishMove` |
 //! | voters that are neither the old ones, nor the outcome, nor both | abort: the topology was wrong about the group |
 //! | the move cannot succeed or would drop a needed copy, and no new node votes yet | remove the new learners, then `AbortMove` |
-//! | a move for balance waits for a voter that is being drained | abort, so that the drain can begin |
+//! | the move waits for a voter that is being drained | abort, so that this voter is replaced first |
 //! | a new node is not a learner yet | `AddLearner`, or wait until it is reachable |
 //! | a new node is behind | wait |
 //! | a working voter is removed, and a needed one is unreachable or broken | wait |
@@ -92,15 +92,12 @@ impl RunningMove<'_> {
             || alive * 2 <= outcome.len()
     }
 
-    /// Whether the move only removes active nodes, and keeps a draining one whose copy is missing.
+    /// Whether the move keeps a draining node whose copy is missing.
     fn blocks_drain(&self, outcome: &NodeSet) -> bool {
         let view = self.view;
         let is_missing =
             |node| !self.reaches(node) || view.observed.broken.contains(&(self.shard, node));
-        self.step.remove.iter().all(|&node| view.state(node) == Some(NodeState::Active))
-            && outcome
-                .iter()
-                .any(|&it| view.state(it) == Some(NodeState::Draining) && is_missing(it))
+        outcome.iter().any(|&it| view.state(it) == Some(NodeState::Draining) && is_missing(it))
     }
 
     /// The next step of aborting.

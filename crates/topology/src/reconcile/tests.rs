@@ -385,6 +385,8 @@ fn a_move_waits_for_a_broken_copy_unless_that_is_drained() {
     assert_eq!(next(&topology, 2), voters(&[1, 3, 4]));
     put(&mut topology, 3, NodeState::Draining);
     assert_eq!(next(&topology, 3), Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) }));
+    put(&mut topology, 2, NodeState::Draining);
+    assert_eq!(next(&topology, 3), Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) }));
 }
 
 proptest! {
