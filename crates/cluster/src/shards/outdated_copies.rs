@@ -26,7 +26,7 @@ pub(super) fn is_needed(member: &Member, shard: ShardId, report: Option<&LeaderR
     let groups: Vec<&Replicas> = covered.filter_map(|it| topology.replicas(it)).collect();
     // If the copy has missed a split, its keys are in the way of a current copy of the new shard.
     let is_in_the_way = groups.iter().any(|group| group.holders().any(|it| it == member.id()));
-    if is_in_the_way || !topology.forced_drains().is_empty() {
+    if is_in_the_way || topology.forced_drains().contains(&member.id()) {
         return false;
     }
     let known = member.known();

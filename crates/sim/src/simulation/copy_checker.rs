@@ -44,10 +44,10 @@ struct State {
 }
 
 impl State {
-    /// The topology, unless an operator accepts fewer copies.
-    fn in_force(&self) -> Option<&Topology> {
+    /// The topology, unless an operator has forced one of these nodes to drop its copies.
+    fn in_force(&self, leaving: &NodeSet) -> Option<&Topology> {
         let is_known = self.rules_changed.is_none_or(|at| at.elapsed() > GRACE);
-        self.topology.as_ref().filter(|it| is_known && it.forced_drains().is_empty())
+        self.topology.as_ref().filter(|it| is_known && it.forced_drains().is_disjoint(leaving))
     }
 
     fn copies(&self, nodes: &NodeSet) -> usize {
@@ -108,7 +108,7 @@ impl CopyChecker {
 
     fn check_removal(&self, node: NodeId, shard: ShardId, old: &NodeSet, new: &NodeSet) {
         let state = self.state.lock();
-        let Some(topology) = state.in_force() else { return };
+        let Some(topology) = state.in_force(&(old - new)) else { return };
         let is_counted = topology.node(node).is_some_and(|it| it.state != NodeState::Gone)
             && topology.corruption(node).is_none();
         // A group has two voters only while its single copy moves.
@@ -125,7 +125,8 @@ impl CopyChecker {
     /// A node has erased a complete replica.
     pub fn erased(&self, node: NodeId, shard: ShardId) {
         let state = self.state.lock();
-        let Some(topology) = state.in_force().filter(|_| shard != META_GROUP) else { return };
+        let topology = state.in_force(&[node].into());
+        let Some(topology) = topology.filter(|_| shard != META_GROUP) else { return };
         let Some(group) = topology.replicas(shard) else { return };
         // It may make way for a shard that was split off it.
         let makes_way = matches!(topology.shards().sharding(), Sharding::Growing(_))
