@@ -265,7 +265,7 @@ impl Member {
         spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
         spawn(ReplacementSeeker::new(self).run());
         spawn(Reconciler::new(self).run());
-        spawn(Fencer::new(self).run());
+        spawn(Fencer::new(self, contacts).run());
         spawn(Arc::clone(&self.finalizer).run(Arc::clone(lifetime)));
         if knowledge.is_alone() {
             spawn(

@@ -25,6 +25,7 @@ use crate::member::Member;
 use crate::membership::moved_nodes::MovedNodeFinder;
 use crate::peers::messages::{Health, Heartbeat, LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::recovery::exclusion;
 use crate::status::Missing;
 use crate::tasks::{all, spawn};
 
@@ -272,6 +273,7 @@ async fn send_heartbeat(
             pause = Duration::from_millis(news.pause_ms.into());
             receiver::apply_news(&member, node, *news);
         }
+        Ok(PeerResponse::Excluded) => exclusion::end_this_node(&member).await,
         Ok(_) => {}
         Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
     }

@@ -100,6 +100,8 @@ pub enum PeerResponse {
     Survivor(Box<recovery::Survivor>),
     /// The peer addresses of further nodes that must learn of a recovery.
     Addresses(BTreeSet<String>),
+    /// The answer to a heartbeat: the cluster was recovered without its sender.
+    Excluded,
     Measurements(Option<String>),
     /// Refused for good.
     Refused(String),

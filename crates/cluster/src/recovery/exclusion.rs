@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::member::Member;
-use crate::peers::messages::{News, PeerRequest, PeerResponse, decode, encode, retry_later};
+use crate::peers::messages::{PeerRequest, PeerResponse, decode, encode, retry_later};
 use crate::reserved::BACKUP_HISTORY_SETTING;
 
 const FILE: &str = "cluster.lost";
@@ -53,6 +53,15 @@ pub(super) async fn add(member: &Member, mut nodes: BTreeSet<u64>) -> Result<(),
         .replace(FILE, &serde_json::to_vec(&written).unwrap_or_default())?;
     member.node.roster().exclude(written.nodes.into_iter().map(NodeId));
     Ok(())
+}
+
+/// Ends this node for good. A service manager restarts its process, which must not serve if it is
+/// cut off again.
+pub(crate) async fn end_this_node(member: &Member) {
+    if let Err(error) = add(member, [member.id().0].into()).await {
+        tracing::error!(%error, "{FILE} not written: do not start this node again");
+    }
+    member.context.host.shutdown(NodeError::Refused(notice(member.id())));
 }
 
 /// The nodes that a topology excludes.
@@ -108,10 +117,7 @@ pub(crate) fn notice(node: NodeId) -> String {
 /// The answer to any request of an excluded node.
 pub(crate) fn answer(node: NodeId, request: &[u8]) -> Bytes {
     match decode(request) {
-        Some(PeerRequest::Heartbeat(_)) => {
-            let news = News { end: Some(notice(node)), ..News::default() };
-            encode(&PeerResponse::News(Box::new(news)))
-        }
+        Some(PeerRequest::Heartbeat(_)) => encode(&PeerResponse::Excluded),
         Some(_) => encode(&PeerResponse::Refused(notice(node))),
         None => retry_later(&notice(node)),
     }

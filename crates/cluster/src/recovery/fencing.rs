@@ -2,7 +2,7 @@
 //! meanwhile, and then never contact them again. So the survivors contact them.
 //!
 //! ```text
-//!  voter of the meta group ── notice ──▶ each address of a lost node
+//!  a few of the survivors ─── notice ──▶ each address of a lost node
 //!                                          ├─ it knows further nodes: it names them, and waits for the next notice
 //!                                          └─ it notes its own exclusion on its disk, and ends
 //! ```
@@ -10,11 +10,11 @@
 //! # Invariant
 //! - If two parts of a cluster have each recovered without the other, exactly one of them ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use aryavarth_replication::{Error, Timeout};
-use aryavarth_topology::{NodeSet, Topology};
+use aryavarth_topology::{MAX_VOTERS, NodeSet, NodeState, Topology};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -71,10 +71,8 @@ pub(crate) async fn answer(member: &Member, notice: &Notice) -> Result<PeerRespo
     if !unknown.is_empty() {
         return Ok(PeerResponse::Addresses(unknown));
     }
-    // A service manager restarts the process, which must not serve until the next notice.
-    let noted = exclusion::add(member, [id.0].into()).await;
-    member.context.host.shutdown(NodeError::Refused(exclusion::notice(id)));
-    noted.map(|()| PeerResponse::Done)
+    exclusion::end_this_node(member).await;
+    Ok(PeerResponse::Done)
 }
 
 /// The task that sends the notices.
@@ -82,54 +80,77 @@ pub(crate) struct Fencer {
     member: Arc<Member>,
     /// Those of the topology, and those that lost nodes have named.
     addresses: BTreeSet<String>,
+    /// The peer addresses that the operator gave. A name among them finds a lost node that has moved.
+    contacts: VecDeque<String>,
 }
 
 impl Fencer {
-    pub(crate) fn new(member: &Arc<Member>) -> Fencer {
-        Fencer { member: Arc::clone(member), addresses: BTreeSet::new() }
+    pub(crate) fn new(member: &Arc<Member>, contacts: &[String]) -> Fencer {
+        let contacts = contacts.iter().cloned().collect();
+        Fencer { member: Arc::clone(member), addresses: BTreeSet::new(), contacts }
     }
 
     pub(crate) async fn run(mut self) {
         while !self.member.lifetime.is_stopping() {
             self.member.lifetime.rest(self.member.timing().of(INTERVAL)).await;
-            let votes = votes_in_meta(&self.member.known(), self.member.id());
-            if let Some(topology) = self.member.topology().filter(|_| votes) {
+            let Some(topology) = self.member.topology() else { continue };
+            let logged = exclusion::addresses(&topology);
+            if logged.is_empty() || !self.is_sender(&topology) {
+                continue;
+            }
+            self.addresses.extend(logged.iter().cloned());
+            let further = self.notify_all(&topology).await;
+            self.addresses.extend(further);
+            if self.addresses != logged {
+                // First, because the nodes that have named them will not answer again.
+                self.log_addresses(&topology).await;
                 self.notify_all(&topology).await;
             }
         }
     }
 
-    async fn notify_all(&mut self, topology: &Topology) {
-        let logged = exclusion::addresses(topology);
-        if logged.is_empty() {
-            return;
-        }
-        self.addresses.extend(logged.iter().cloned());
+    /// A recovered meta group has one voter, which may fail while other survivors serve.
+    fn is_sender(&self, topology: &Topology) -> bool {
+        topology.nodes_in(NodeState::Active).len() <= MAX_VOTERS
+            || votes_in_meta(&self.member.known(), self.member.id())
+    }
+
+    /// Returns the addresses that lost nodes have named.
+    async fn notify_all(&mut self, topology: &Topology) -> BTreeSet<String> {
         let notice = encode(&PeerRequest::Recovered(Notice {
             cluster: topology.cluster().0,
             excluded: ids(&exclusion::of(topology)),
             addresses: self.addresses.clone(),
         }));
+        let mut targets = self.addresses.clone();
+        // One at a time: most of them are members, and one lost node names all others.
+        if let Some(contact) = self.contacts.pop_front() {
+            targets.insert(contact.clone());
+            self.contacts.push_back(contact);
+        }
+        let targets = &targets - &addresses_of_members(topology);
         let timeout = self.member.timing().of(SILENCE);
-        let targets = &self.addresses - &addresses_of_members(topology);
         let sent =
             targets.iter().map(|to| tokio::time::timeout(timeout, self.send(to, notice.clone())));
         let answers = join_all(sent).await;
+        let mut further = BTreeSet::new();
         for answer in answers.into_iter().flatten().flatten() {
-            if let Some(PeerResponse::Addresses(further)) = decode(&answer) {
+            if let Some(PeerResponse::Addresses(named)) = decode(&answer) {
                 tracing::warn!("a node that the recovery took for lost still runs: ending it");
-                self.addresses.extend(further);
+                further.extend(named);
             }
         }
-        if self.addresses != logged {
-            let name = exclusion::ADDRESSES_SETTING.to_owned();
-            let old = topology.settings().get(&name).cloned();
-            let new = Some(Vec::from_iter(self.addresses.clone()).join(" "));
-            // If this fails, the next round repeats it.
-            self.member
-                .ask_meta(PeerRequest::Admin(AdminRequest::SetSetting { name, old, new }))
-                .await;
-        }
+        further
+    }
+
+    /// If this fails, the next round repeats it.
+    async fn log_addresses(&self, topology: &Topology) {
+        let name = exclusion::ADDRESSES_SETTING.to_owned();
+        let old = topology.settings().get(&name).cloned();
+        let new = Some(Vec::from_iter(self.addresses.clone()).join(" "));
+        let request = PeerRequest::Admin(AdminRequest::SetSetting { name, old, new });
+        let timeout = self.member.timing().of(INTERVAL);
+        let _ = tokio::time::timeout(timeout, self.member.ask_meta(request)).await;
     }
 
     /// Sends as a process without an id, because no connection of a node reaches an excluded one.

@@ -173,8 +173,9 @@ fn expect_fenced(session: &mut Session, machines: &[u64]) {
     machines.iter().for_each(|it| expect(session, &format!("!start {it}"), notice));
 }
 
-#[test]
-fn a_majority_that_has_removed_the_survivors_ends_with_its_new_nodes() {
+/// Nodes 4 and 5 are recovered, while the others are cut off, have removed them, and have admitted
+/// node 6. Returns the plan, too.
+fn two_halves() -> (Session, String) {
     let mut session = begin("!shards 1");
     perform(&mut session, "!start 2 3; !sleep 3000ms; !start 4 5; !sleep 4000ms; !cut 1 2 3 | 4 5");
     expect(&mut session, "~!admin remove 4 lost", "OK");
@@ -184,9 +185,32 @@ fn a_majority_that_has_removed_the_survivors_ends_with_its_new_nodes() {
     let plan = recover(&mut session);
     perform(&mut session, "!sleep 3000ms; !crash 4; !crash 5; !start 4 5; !sleep 3000ms");
     expect(&mut session, "!ended 1", "no");
+    (session, plan)
+}
+
+#[test]
+fn a_majority_that_has_removed_the_survivors_ends_with_its_new_nodes() {
+    let (mut session, plan) = two_halves();
     perform(&mut session, "!repair");
     expect_fenced(&mut session, &[1, 2, 3, 6]);
     check_keys(&mut session, &plan);
+}
+
+#[test]
+fn a_survivor_ends_the_lost_nodes_while_the_meta_group_is_down() {
+    let (mut session, plan) = two_halves();
+    assert!(plan.contains("meta group: continues on node 4"), "{plan}");
+    perform(&mut session, "!crash 4; !repair");
+    expect_fenced(&mut session, &[1, 2, 3, 6]);
+}
+
+#[test]
+fn lost_nodes_that_have_ended_do_not_start_while_they_are_cut_off() {
+    let mut session = begin("!shards 1");
+    perform(&mut session, "!start 2 3; !sleep 3000ms; !crash 2; !crash 3");
+    recover(&mut session);
+    perform(&mut session, "!launch 2; !launch 3; !sleep 1000ms; !cut 1 | 2 3");
+    expect_fenced(&mut session, &[2, 3]);
 }
 
 #[test]
