@@ -81,8 +81,8 @@ fn bound(bug: Planted) -> u64 {
         | Planted::StreamEntryLost
         | Planted::StreamEntryRepeated => 50,
         Planted::ClockNotCompared | Planted::SplitNotBarred | Planted::StaleOverlay => 100,
-        // The faults of a seed are too short. `golden/copies.rs` finds it.
-        Planted::CopiesNotCounted => 0,
+        // A node is down for long only in every eighth seed.
+        Planted::CopiesNotCounted => 200,
         // Followers are slow only in every fourth seed.
         Planted::BacklogNotReported => 64,
         Planted::TruncationForgotten => 450,
@@ -241,6 +241,13 @@ fn an_evicted_key_that_returns_is_found() {
 fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
     let (_, violation) = find(Planted::BacklogNotReported, FIRST_REPLICATED_SEED + 3);
     assert!(violation.contains("the status was ok"), "{violation}");
+}
+
+#[test]
+#[ignore = "planted bug; `.ci/run` runs it"]
+fn dropping_a_copy_while_another_is_missing_is_found() {
+    let (_, violation) = find(Planted::CopiesNotCounted, 2);
+    assert!(violation.contains("copy"), "{violation}");
 }
 
 /// Each key by itself stays linearizable, so only the check of transactions finds this.

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::trace::Trace;
 
 /// The failure detector's timeout, and the delays of a heartbeat and of an order.
-const GRACE: Duration = Duration::from_secs(8);
+pub const GRACE: Duration = Duration::from_secs(8);
 /// A replica is sound if it appends an entry within this time after its leader.
 const PROMPTLY: Duration = Duration::from_millis(100);
 

@@ -27,6 +27,7 @@
 //! | `copy_checker.rs` | checks that no copy is dropped that its shard needs |
 //! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
 //! | `failover.rs` | if the status is `ok` with slow followers, a failure stops writes only briefly |
+//! | `second_fault.rs` | a node is down for long while another one is replaced |
 //! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
 //! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
 //! | `trace.rs` | hash of all events |
@@ -53,6 +54,7 @@ mod raft_checker;
 mod recovery;
 mod scale;
 mod scripted_cluster;
+mod second_fault;
 mod stream_history;
 mod streams;
 mod supervisor;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::disk_corruption::corrupt_disk;
 use super::machine::MachineId;
-use super::network_faults::NetworkQuality;
+use super::network_faults::{LinkFault, NetworkQuality};
 use super::operator::Operator;
 use super::recovery::{Recovery, crash_randomly};
 use super::supervisor::Supervisor;
@@ -21,6 +21,8 @@ use super::supervisor::Supervisor;
 const SLOWEST: u64 = 953_000;
 const FASTEST: u64 = 1_047_000;
 
+pub(super) const SLOW_DISK: Pace = Pace { sync: 20..=250, work: 0..=100 };
+
 #[derive(Clone, Copy, Debug)]
 enum FaultKind {
     Crash,
@@ -28,6 +30,7 @@ enum FaultKind {
     Pause,
     Partition,
     NetworkQuality,
+    NarrowLinks,
     Clock,
     WallClock,
     SlowDisk,
@@ -43,12 +46,13 @@ enum FaultKind {
 }
 
 /// Each fault with its relative frequency.
-const FAULTS: [(FaultKind, u64); 17] = [
+const FAULTS: [(FaultKind, u64); 18] = [
     (FaultKind::Crash, 14),
     (FaultKind::PowerCut, 3),
     (FaultKind::Pause, 14),
     (FaultKind::Partition, 16),
     (FaultKind::NetworkQuality, 6),
+    (FaultKind::NarrowLinks, 4),
     (FaultKind::Clock, 5),
     (FaultKind::WallClock, 4),
     (FaultKind::SlowDisk, 4),
@@ -112,6 +116,7 @@ impl Nemesis {
             FaultKind::Pause => pause_some(cluster, supervisor),
             FaultKind::Partition => partition(cluster, supervisor),
             FaultKind::NetworkQuality => change_network(cluster),
+            FaultKind::NarrowLinks => narrow_some(cluster, supervisor),
             FaultKind::Clock => change_clock(cluster),
             FaultKind::WallClock => change_wall_clock(cluster, supervisor).await,
             FaultKind::SlowDisk => slow_disk(cluster, supervisor),
@@ -216,6 +221,20 @@ fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     supervisor.recover_in(span, Recovery::HealNetwork);
 }
 
+fn narrow_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
+    let Some(victim) = victim(cluster) else { return };
+    narrow_links(cluster, victim);
+    let span = cluster.random.millis(500..=3_000);
+    supervisor.recover_in(span, Recovery::HealNetwork);
+}
+
+/// Makes the links from and to a machine narrow, and all others sound.
+pub(super) fn narrow_links(cluster: &mut Cluster, machine: MachineId) {
+    let fault = LinkFault::Narrow(*cluster.random.pick(&[8_000, 32_000]));
+    let links = cluster.machines.keys().flat_map(|other| [(machine, *other), (*other, machine)]);
+    cluster.environment.faulty_network.set_faults(links.map(|link| (link, fault)).collect());
+}
+
 fn change_clock(cluster: &mut Cluster) {
     let Some(victim) = victim(cluster) else { return };
     let rate = cluster.random.within(&(SLOWEST..=FASTEST));
@@ -249,7 +268,8 @@ async fn change_wall_clock(cluster: &mut Cluster, supervisor: &mut Supervisor) {
 fn slow_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     if let Some(machine) = cluster.machines.get_mut(&victim) {
-        machine.set_pace(Pace { sync: 20..=250, work: 0..=100 });
+        machine.set_pace(SLOW_DISK);
+        machine.set_effect_time(cluster.random.millis(0..=10));
     }
     let span = cluster.random.millis(200..=3_000);
     supervisor.recover_in(span, Recovery::RestoreDiskSpeed(victim));

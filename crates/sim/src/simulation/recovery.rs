@@ -1,6 +1,7 @@
 //! The ends of faults. The nemesis schedules them, and the supervisor applies them.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use aryavarth::UnixMillis;
 use aryavarth::disk::sim::{CrashPlan, Random};
@@ -53,6 +54,7 @@ impl Recovery {
             Recovery::RestoreDiskSpeed(node) => {
                 if let Some(machine) = cluster.machines.get_mut(&node) {
                     machine.set_pace(Pace { sync: 1..=4, work: 0..=5 });
+                    machine.set_effect_time(Duration::ZERO);
                 }
             }
         }

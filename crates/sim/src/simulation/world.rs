@@ -34,6 +34,8 @@ pub struct World {
     pub(super) transactions: Transactions,
     /// Whether the run ends with a failure among slow followers.
     checks_failover: bool,
+    /// Whether it ends with a long failure during a replacement.
+    has_second_fault: bool,
     /// Stops the clients.
     stop: Arc<AtomicBool>,
 }
@@ -50,6 +52,7 @@ impl World {
             collections: Collections::new(seed),
             transactions: Transactions::new(seed),
             checks_failover: seed % 4 == 3,
+            has_second_fault: seed % 8 == 2,
             stop: Arc::default(),
         }
     }
@@ -79,6 +82,10 @@ impl World {
         }
         if self.checks_failover {
             self.check_failover().await?;
+            self.heal().await?;
+        }
+        if self.has_second_fault {
+            self.fail_during_replacement().await?;
             self.heal().await?;
         }
         self.stop_clients(clients).await?;
@@ -135,19 +142,24 @@ impl World {
 
     /// Injects faults for a while.
     async fn live_through(&mut self) -> Result<(), String> {
-        let World { cluster, supervisor, operator, background_work, .. } = self;
-        let end = Instant::now() + cluster.random.millis(6_000..=14_000);
-        let mut nemesis = Nemesis::begin(cluster);
+        let end = Instant::now() + self.cluster.random.millis(6_000..=14_000);
+        let mut nemesis = Nemesis::begin(&mut self.cluster);
         while Instant::now() < end {
-            tokio::time::sleep(TICK).await;
-            cluster.let_time_pass(TICK);
-            supervisor.look_after(cluster).await;
-            operator.finish_replacements(cluster).await;
-            background_work.tick(cluster);
-            nemesis.act(cluster, supervisor, operator).await;
-            cluster.check()?;
+            self.tick().await;
+            nemesis.act(&mut self.cluster, &mut self.supervisor, &mut self.operator).await;
+            self.cluster.check()?;
         }
         Ok(())
+    }
+
+    /// Lets a moment pass, in which the supervisor and the operator act.
+    pub(super) async fn tick(&mut self) {
+        let World { cluster, supervisor, operator, background_work, .. } = self;
+        tokio::time::sleep(TICK).await;
+        cluster.let_time_pass(TICK);
+        supervisor.look_after(cluster).await;
+        operator.finish_replacements(cluster).await;
+        background_work.tick(cluster);
     }
 
     /// Ends all faults.

@@ -1,5 +1,5 @@
 //! No copy is dropped while its shard has too few, and no message advises that. The simulation
-//! checks each step; these tests have the lasting faults that its seeds lack.
+//! checks each step; these tests have faults that its seeds lack.
 
 use aryavarth::disk::sim::Random;
 use aryavarth::planted::{Planted, plant};

@@ -1,0 +1,60 @@
+//! A node is down while another one is replaced, over narrow links or onto a slow disk.
+//!
+//! The faults of the nemesis end before the copy checker counts a copy as missing. This one lasts.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, LONG};
+use super::copy_checker::GRACE;
+use super::machine::MachineId;
+use super::nemesis::{SLOW_DISK, narrow_links};
+use super::recovery::{Recovery, crash_randomly};
+use super::world::World;
+
+/// Enough to copy a shard.
+const COPY_TIME: Duration = Duration::from_secs(5);
+
+impl World {
+    /// Leaves a machine off, and the replacement unfinished.
+    pub(super) async fn fail_during_replacement(&mut self) -> Result<(), String> {
+        self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
+        self.supervisor.await_none(&mut self.cluster, LONG, Cluster::unfinished).await?;
+        let members: Vec<MachineId> = self.cluster.members.iter().copied().collect();
+        let [leaving, failing] = self.cluster.random.choose(2, &members)[..] else { return Ok(()) };
+        if self.cluster.random.chance(500) {
+            crash_randomly(&mut self.cluster, failing).await;
+            self.continue_for(GRACE).await?;
+            self.replace_slowly(leaving).await;
+            self.continue_for(COPY_TIME).await
+        } else {
+            self.replace_slowly(leaving).await;
+            let moment = self.cluster.random.millis(0..=2_500);
+            self.continue_for(moment).await?;
+            crash_randomly(&mut self.cluster, failing).await;
+            self.continue_for(GRACE + COPY_TIME).await
+        }
+    }
+
+    async fn replace_slowly(&mut self, leaving: MachineId) {
+        let World { cluster, supervisor, operator, .. } = self;
+        operator.replace_machine(cluster, supervisor, leaving).await;
+        let Some((&new, machine)) = cluster.machines.iter_mut().next_back() else { return };
+        if cluster.random.chance(500) {
+            machine.set_pace(SLOW_DISK);
+            supervisor.recover_in(LONG, Recovery::RestoreDiskSpeed(new));
+        } else {
+            narrow_links(cluster, new);
+        }
+    }
+
+    async fn continue_for(&mut self, span: Duration) -> Result<(), String> {
+        let end = Instant::now() + span;
+        while Instant::now() < end {
+            self.tick().await;
+            self.cluster.check()?;
+        }
+        Ok(())
+    }
+}
