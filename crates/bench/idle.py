@@ -42,7 +42,7 @@ def measure(options):
         workspace = stack.enter_context(Workspace(tools.Tools(), options.dir, 1, options.seconds))
         cluster = stack.enter_context(clusters.Sharded(workspace, program=options.program))
         keys = key_of_each_shard()
-        ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100) for key in keys for n in range(4)])
+        ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100, "EX", "86400") for key in keys for n in range(4)])
         for node in cluster.nodes:
             with Connection(node.client) as client:
                 client.ask("CONFIG", "SET", "shard-split-size", "100")

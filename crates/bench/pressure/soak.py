@@ -5,9 +5,11 @@ import argparse
 import contextlib
 import csv
 import json
+import re
 import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -165,7 +167,7 @@ def await_health(run, node):
     """Waits until no replica moves or lags. A read cannot show a lag, as a node that lags forwards it to the leader."""
 
     def is_healthy():
-        time.sleep(1)
+        time.sleep(0.25)
         status = run.command_line(node, "--json", "cluster", "status")
         if status.wait():
             return False
@@ -281,13 +283,39 @@ def catch_up(run):
     run.load(leader, "soak", run.options.seconds)
     run.spawn(follower, [*arguments, "--log-level", "debug"])
     time_under_load(run, "follower caught up", leader, lambda: await_health(run, follower))
-    way = "a snapshot" if "snapshot installed shard=1" in follower.process.log.read_text() else "the log"
-    print(f"{'':12}by {way}; it has written {follower.disk_traffic()[1] >> 20} MB")
+    describe_catch_up(follower)
     run.load(follower, "get-all", extra=["-f"])
     if run.options.redis:
         for node in run.nodes:
             run.stop(node, signal.SIGKILL)
         full_sync_of_redis(run)
+
+
+def received_bytes(node):
+    """Over all open connections of a server."""
+    sockets = subprocess.run(["ss", "-tinpOH"], check=True, capture_output=True, text=True).stdout
+    return sum(map(int, re.findall(rf"pid={node.process.pid},.*bytes_received:(\d+)", sockets)))
+
+
+def describe_catch_up(follower):
+    way = "a snapshot" if "snapshot installed shard=1" in follower.process.log.read_text() else "the log"
+    print(f"{'':12}by {way}; it has received {received_bytes(follower) / 1e6:.2f} MB")
+
+
+def tiny_writes(run):
+    """The leader is killed, and misses tiny writes, each in an entry of its own."""
+    found_replicated_server(run)
+    absent = leader_of(run)
+    run.load(absent, "fill-strings")
+    await_health(run, absent)
+    arguments = run.stop(absent, signal.SIGKILL)
+    leader_of(run).ask(*["INCR counter"] * run.options.writes)
+    time.sleep(run.options.seconds)
+    run.spawn(absent, [*arguments, "--log-level", "debug"])
+    await_health(run, absent)
+    describe_catch_up(absent)
+    if (found := int(absent.ask("READONLY", "GET counter"))) != run.options.writes:
+        raise Failed(f"the counter is {found}")
 
 
 def full_sync_of_redis(run):
@@ -314,6 +342,7 @@ def parse_options():
         ("endurance", endurance, 3, 3_000_000, 0, 256, 3600, "the mixed load"),
         ("slow-disks", slow_disks, 3, 800_000, 0, 128, 20, "the overwrites"),
         ("catch-up", catch_up, 3, 600_000, 0, 256, 30, "the follower's absence"),
+        ("tiny-writes", tiny_writes, 3, 10_000, 10_000, 256, 10, "the pause in which logs are purged"),
     ]:
         own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
         own.set_defaults(scenario=scenario, nodes=nodes)
@@ -332,6 +361,8 @@ def parse_options():
             add("--iops", type=int, default=500, help="reads a second of each server")
         if scenario is many_keys:
             add("--read-all", action="store_true", help="reads each key in the end, besides counting them")
+        if scenario is tiny_writes:
+            add("--writes", type=int, default=12_000, help="number of missed writes")
         if scenario is catch_up:
             add("--redis", metavar="PROGRAM", help="also times a full sync of this redis-server")
     return parser.parse_args()
