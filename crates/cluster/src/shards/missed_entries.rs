@@ -5,7 +5,7 @@
 //! |---|---|
 //! | they are smaller than a snapshot of their shard | the network |
 //! | the node's log after them is smaller than snapshots of all its shards | the disk, and the time of a start |
-//! | the disk has ample space | writes |
+//! | that log is also smaller than half of the free space, and the disk is not full | writes |
 //! | the places of all entries fit a part of the memory budget | the caches |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,12 +46,15 @@ pub(super) struct Missed {
 
 impl Allowance {
     pub fn of(store: &KvStore, stats: &Stats) -> Allowance {
-        let (snapshots, memory) = (snapshot_bytes(stats), store.memory_of_entries());
+        let snapshots = snapshot_bytes(stats);
+        let memory = store.memory_of_entries();
+        // Writes go on while compaction frees what was kept.
+        let spare = store.space().map_or(u64::MAX, |space| space.free / 2);
         // The meta group has hardly any data.
         let shards = memory.len().saturating_sub(1).max(1) as u64;
         Allowance {
             fullness: store.fullness(),
-            too_old: store.entries_behind(snapshots.max(CHEAP_FOR_NODE)),
+            too_old: store.entries_behind(snapshots.max(CHEAP_FOR_NODE).min(spare)),
             too_many: over_budget(&memory, stats.memory_budget),
             mean_snapshot: snapshots / shards,
         }
@@ -61,7 +64,7 @@ impl Allowance {
     pub fn first_kept(&self, missed: &Missed) -> Option<EntryIndex> {
         // The shard may have grown since its sample.
         let snapshot = missed.shard_bytes.map(|it| it.max(self.mean_snapshot).max(CHEAP_FOR_SHARD));
-        let is_affordable = self.fullness == Fullness::Ample
+        let is_affordable = self.fullness < Fullness::Tight
             && !self.too_many.contains(&missed.shard)
             && snapshot.is_none_or(|snapshot| missed.bytes <= snapshot);
         let oldest = self.too_old.get(&missed.shard).map_or(EntryIndex(0), |last| last.next());
@@ -109,7 +112,8 @@ mod tests {
     #[test]
     fn the_disk_and_the_memory_limit_them() {
         let kept = |allowance| first_kept(&allowance, MB, 100 * MB);
-        assert_eq!(kept(Allowance { fullness: Fullness::Nearly, ..ample() }), None);
+        assert_eq!(kept(Allowance { fullness: Fullness::Nearly, ..ample() }), Some(7));
+        assert_eq!(kept(Allowance { fullness: Fullness::Tight, ..ample() }), None);
         assert_eq!(
             kept(Allowance { too_old: [(SHARD, EntryIndex(20))].into(), ..ample() }),
             Some(21)

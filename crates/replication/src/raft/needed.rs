@@ -29,9 +29,12 @@ pub(crate) fn report(raft: &Raft) -> Option<u64> {
     raft.leader().filter(|leader| *leader == raft.node())?;
     let after = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
     let followers = raft.members().addresses().keys().filter(|node| **node != raft.node());
-    // A follower that has not answered this leader may be anywhere. One before the log needs a snapshot.
-    let can_use_log =
-        |matched: &Option<EntryId>| matched.is_none() || *matched >= raft.log().purged();
+    let purged = raft.log().purged();
+    let can_use_log = |matched: &Option<EntryId>| match matched {
+        Some(_) => *matched >= purged,
+        // A follower that has not answered this leader may be anywhere before its term.
+        None => purged.is_none_or(|purged| purged.term < raft.term()),
+    };
     let needed = followers.map(|node| raft.matched(*node)).filter(can_use_log).map(after);
     Some(needed.min().unwrap_or(after(raft.log().last())))
 }

@@ -224,3 +224,15 @@ async fn all_members_know_what_an_absent_one_needs() {
     purge_all(&cluster.processes[cluster.leader().await]).await;
     assert_eq!(needed_after_a_write(&cluster).await, [first + 2; 2], "it needs a snapshot");
 }
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_kept_for_a_lost_leader_once_it_needs_a_snapshot() {
+    let mut cluster = Cluster::start(3).await;
+    let lost = cluster.leader().await;
+    cluster.kill(lost);
+    cluster.put("key", "1").await;
+    let leader = &cluster.processes[cluster.leader().await];
+    assert_eq!(leader.group().first_needed(), EntryIndex(0));
+    purge_all(leader).await;
+    assert!(Some(leader.group().first_needed()) > leader.group().status().last);
+}
