@@ -307,6 +307,8 @@ fn compare_clocks(member: &Member, topology: Option<&Topology>) {
     let demand = if member.clocks.is_awaited() { Demand::Waiting } else { Demand::None };
     if member.shared_clock.compare(&members, demand) == Compared::Reset {
         member.clocks.retire_all();
+    } else if member.shared_clock.is_confirmed(&members) {
+        member.clocks.note_confirmed();
     }
 }
 
