@@ -55,17 +55,15 @@ impl Contents {
 
     fn read_once(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
         let mut names: BTreeSet<Name> = expected.keys.keys().cloned().collect();
-        for &port in endpoint.ports_with_own_keys() {
-            let list = |database| [words(&format!("SELECT {database}")), words("KEYS *")];
-            let commands = endpoint.renamed(DATABASES.flat_map(list).collect());
-            let replies = Client::connect(port)?.require(&commands)?;
-            for (database, replies) in DATABASES.zip(replies.chunks(2)) {
-                let keys = replies[1].elements().iter().filter_map(Value::bytes);
-                let keys = keys.filter(|key| !filters::is_own(key) && !indexes::is_own(key));
-                names.extend(keys.map(|key| (database, key.to_vec())));
-            }
-        }
         let mut client = endpoint.connect()?;
+        let list = |database| [words(&format!("SELECT {database}")), words("KEYS *")];
+        let commands = endpoint.renamed(DATABASES.flat_map(list).collect());
+        let replies = client.require(&commands)?;
+        for (database, replies) in DATABASES.zip(replies.chunks(2)) {
+            let keys = replies[1].elements().iter().filter_map(Value::bytes);
+            let keys = keys.filter(|key| !filters::is_own(key) && !indexes::is_own(key));
+            names.extend(keys.map(|key| (database, key.to_vec())));
+        }
         let mut contents = Contents::default();
         for database in names.iter().map(|name| name.0).collect::<BTreeSet<u8>>() {
             client.call(&format!("SELECT {database}"))?;

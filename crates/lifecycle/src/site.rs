@@ -13,29 +13,18 @@ use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
 #[derive(Clone)]
 pub struct Endpoint {
     pub is_redis: bool,
-    ports: Vec<u16>,
-    is_sharded: bool,
+    port: u16,
     has_renamed_commands: bool,
 }
 
 impl Endpoint {
     /// The model, or a peer.
     pub fn of(server: &Server) -> Endpoint {
-        Endpoint {
-            is_redis: true,
-            ports: vec![server.port],
-            is_sharded: false,
-            has_renamed_commands: false,
-        }
+        Endpoint { is_redis: true, port: server.port, has_renamed_commands: false }
     }
 
     pub fn connect(&self) -> Result<Client> {
-        Client::connect(self.ports[0])
-    }
-
-    /// The nodes that commands such as `KEYS` and `FLUSHDB` must go to.
-    pub fn ports_with_own_keys(&self) -> &[u16] {
-        if self.is_sharded { &self.ports } else { &self.ports[..1] }
+        Client::connect(self.port)
     }
 
     /// The commands under the names that they have here.
@@ -112,8 +101,7 @@ impl Site {
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
             is_redis: false,
-            ports: self.nodes.iter().map(|node| node.port).collect(),
-            is_sharded: self.configuration.has("topology=sharded"),
+            port: self.nodes[0].port,
             has_renamed_commands: self.configuration.has("commands=renamed"),
         }
     }

@@ -13,7 +13,7 @@ use aryavarth_resp::Value;
 use crate::arguments::expand;
 use crate::client::{Client, Words, call, info, text, words, words_with};
 use crate::contents::{Contents, Tolerance};
-use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::failure::{Result, eventually, fault, retry};
 use crate::modules;
 use crate::process::{self, Server};
 use crate::settings::Configuration;
@@ -273,31 +273,12 @@ pub fn await_link(port: u16) -> Result {
     eventually("the link of a replica", || Ok(info(port, "master_link_status")? == "up"))
 }
 
-/// One pipeline, except that a cluster needs `FLUSHDB` and `FLUSHALL` at each node.
+/// Our site gets the commands in one pipeline.
 fn send(target: &Endpoint, commands: &[Words]) -> Result<Vec<Value>> {
     if target.is_redis {
         return target.connect()?.one_by_one(commands);
     }
-    let ports = target.ports_with_own_keys();
-    let needs_each_node = |command: &Words| ports.len() > 1 && command[0].starts_with(b"FLUSH");
-    let mut client = target.connect()?;
-    let mut replies = Vec::new();
-    for part in commands.split_inclusive(needs_each_node) {
-        let owners = |client: &mut Client| client.attempt("CLUSTER SLOTS");
-        let flush = part.last().filter(|command| needs_each_node(command));
-        let before = flush.map(|_| owners(&mut client)).transpose()?;
-        replies.extend(client.pipeline(&target.renamed(part.to_vec()))?);
-        let Some(flush) = flush else { continue };
-        let selection = commands[..replies.len()].iter().rfind(|command| command[0] == b"SELECT");
-        let again = target.renamed(selection.into_iter().chain([flush]).cloned().collect());
-        for &port in &ports[1..] {
-            Client::connect(port)?.require(&again)?;
-        }
-        if before != Some(owners(&mut client)?) {
-            return Err(Failure::Disturbed("a leadership has moved during a flush".into()));
-        }
-    }
-    Ok(replies)
+    target.connect()?.pipeline(&target.renamed(commands.to_vec()))
 }
 
 /// The passwords and permissions of each user.
