@@ -33,6 +33,10 @@ pub use message::{Delivery, Publication};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
 
+/// A client whose name begins so counts as a cluster client. Libraries give all their connections the
+/// same name, but ask for the slots on only one.
+const CLUSTER_CLIENT: &str = "cluster-client";
+
 /// Where a connection comes from.
 #[derive(Clone, Debug)]
 pub enum Origin {
@@ -171,6 +175,9 @@ impl Client {
         let mut names = self.names();
         change(&mut names);
         let Names { name, library, library_version, user } = &*names;
+        if name.starts_with(CLUSTER_CLIENT) {
+            self.flags.note_cluster_support();
+        }
         let memory = name.len() + library.len() + library_version.len() + user.len();
         self.names_memory.store(memory, Ordering::Relaxed);
     }

@@ -15,7 +15,8 @@
 use crate::Data;
 use aryavarth::{Keyspace, KeyspaceNumber};
 use aryavarth_cluster::{LocalShards, reserved};
-use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot};
+use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot, hash_tag};
+use aryavarth_values::glob::{self, Prefix};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::ReadFrom;
@@ -25,6 +26,15 @@ use crate::error::CommandError;
 pub const NEEDS_ALL_SHARDS: CommandError = CommandError::limit(
     "ERR this command covers all shards, and a transaction or a script only one: send it by itself",
 );
+
+/// A key that shares its slot with all keys that match `pattern`. `None` if their slots may differ.
+pub(crate) fn key_with_slot_of(pattern: &[u8]) -> Option<&[u8]> {
+    match glob::prefix(pattern) {
+        Prefix::Exact(key) => Some(key),
+        Prefix::Opens(start) if hash_tag(start).len() < start.len() => Some(start),
+        Prefix::Opens(_) | Prefix::Every => None,
+    }
+}
 
 /// A set of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

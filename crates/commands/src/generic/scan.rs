@@ -67,9 +67,12 @@ fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
 fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope()?;
+    let cursor = parse_cursor(&args[1])?;
+    let mut asked = parse_options(args)?;
+    let scope = cx.scope_of_pattern(asked.pattern.as_deref().unwrap_or(b"*"))?;
     let mark = mark(cx, &scope);
-    let asked = parse(args, position(cx, parse_cursor(&args[1])?, mark)?, mark << POSITION_BITS)?;
+    asked.from = position(cx, cursor, mark)?;
+    asked.cursor_base = mark << POSITION_BITS;
     all_keys::show_page(cx, scope, asked, reply)
 }
 
@@ -99,14 +102,14 @@ fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition
     }
 }
 
-fn parse(args: Args<'_>, from: ScanPosition, cursor_base: u64) -> Result<Scan, CommandError> {
+fn parse_options(args: Args<'_>) -> Result<Scan, CommandError> {
     let mut asked = Scan {
-        from,
+        from: ScanPosition::START,
         count: DEFAULT_COUNT,
         pattern: None,
         types: Types::All,
         on_corruption: OnCorruption::Skip,
-        cursor_base,
+        cursor_base: 0,
     };
     let mut number = 2;
     while number < args.len() {

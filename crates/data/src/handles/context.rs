@@ -45,7 +45,7 @@ use crate::Caller;
 use crate::error::{CommandError, CommandResult, Needs};
 use crate::eviction::Kept;
 use crate::handles::access::{Source, is_hidden};
-use crate::scope::{NEEDS_ALL_SHARDS, Scope};
+use crate::scope::{NEEDS_ALL_SHARDS, Scope, key_with_slot_of};
 
 /// Minimum size of a value that another thread processes, in bytes.
 pub(crate) const LARGE: usize = 4 << 20;
@@ -266,14 +266,26 @@ impl<'c, 's> Context<'c, 's> {
     /// # Errors
     /// In a transaction or a script of a client that expects the keys of all shards.
     pub fn scope(&self) -> Result<Scope, CommandError> {
+        self.scope_of_pattern(b"*")
+    }
+
+    /// As [`scope`](Context::scope), for the keys that match a pattern. A script may list those of its
+    /// own shard, such as `{queue}:*`.
+    pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<Scope, CommandError> {
         let flags = self.caller.flags;
+        let scope =
+            flags.part().cloned().unwrap_or_else(|| Scope::of(self.data(), *self.caller.reads));
+        let is_here = |key: &[u8]| {
+            scope.has(key) && self.data().write_queues.queue_of(key) == self.call.queue_id
+        };
         if self.mode == Mode::Transaction
             && !self.caller.sender.is_trusted()
             && flags.expects_all_shards(self.data())
+            && !key_with_slot_of(pattern).is_some_and(is_here)
         {
             return Err(NEEDS_ALL_SHARDS);
         }
-        Ok(flags.part().cloned().unwrap_or_else(|| Scope::of(self.data(), *self.caller.reads)))
+        Ok(scope)
     }
 
     /// What the eviction policy records of the uses of keys.

@@ -273,9 +273,12 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             && self.server.replicated.is_none()
     }
 
-    /// Whether a command is only queued, as its transaction is forwarded as a whole.
+    /// Whether a command is only queued, as its transaction is forwarded as a whole. This node
+    /// refuses `WATCH` then: the leader does not know of the transaction yet.
     fn is_for_later(&self) -> bool {
-        self.session.transaction.is_some() && !self.spec.runs_in_multi && self.forwards()
+        self.session.transaction.is_some()
+            && (!self.spec.runs_in_multi || self.spec.special == Special::Watch)
+            && self.forwards()
     }
 
     /// Whether this node may answer for the shard.

@@ -106,6 +106,19 @@ fn a_plain_client_gets_all_keys_or_an_error() {
         assert!(ask(&mut plain, line).contains("send it by itself"), "{line}");
         assert!(ask(&mut plain, "EXEC").starts_with("EXECABORT"));
     }
+    // All keys with a hash tag are in the shard of the script.
+    expect(&mut plain, &[("SET {a}1 1", "OK")]);
+    let mut script =
+        |line: &str| ask(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) 1 a {line}"));
+    assert_eq!(script("KEYS {a}*"), "[{a}1]");
+    assert_eq!(script("SCAN 0 MATCH {a}* COUNT 1000"), "[0 [{a}1]]");
+    for line in ["KEYS {b}*", "KEYS *{a}*", "KEYS a*", "KEYS b"] {
+        assert!(script(line).contains("send it by itself"), "{line}");
+    }
+    expect(
+        &mut connect(&cluster, 2),
+        &[("CLIENT SETNAME cluster-client-1", "OK"), ("DBSIZE", "0")],
+    );
     // A cluster client gets the keys of this node.
     expect(&mut plain, &[("SELECT 0", "OK")]);
     ask(&mut plain, "CLUSTER SLOTS");

@@ -31,17 +31,19 @@ pub fn show_matching(
     pattern: &[u8],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    let scope = cx.scope_of_pattern(pattern)?;
     if let Prefix::Exact(key) = glob::prefix(pattern) {
         // One lookup rather than one of every key.
         cx.turn_to(key);
-        let found = cx.scope()?.has(key) && cx.exists(key)?;
+        let found = scope.has(key) && cx.exists(key)?;
         reply.array(usize::from(found));
         if found {
             reply.bulk(key);
         }
         return Ok(());
     }
-    let (view, scope, pattern) = (View::of(cx), cx.scope()?, pattern.to_vec());
+    let view = View::of(cx);
+    let pattern = pattern.to_vec();
     let asker = Asker::of(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;

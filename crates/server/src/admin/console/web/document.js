@@ -50,8 +50,8 @@ export function documentEditor(stored = "{}") {
   return { content: field("Document", input), values: () => [fromText(input.value)], explain };
 }
 
-// Replaces a document that was just compared. JSON.SET has no condition on the value, and a cluster does
-// not forward WATCH. So the transaction returns the document that it has replaced, or null if there was none.
+// Replaces a document that was just compared. JSON.SET has no condition on the value, and WATCH ends
+// with its request. So the transaction returns the document that it has replaced, or null if there was none.
 export async function replaceDocument(database, key, text) {
   const replies = await change(database, [["MULTI"], ["JSON.GET", key, "."], ["JSON.SET", key, "$", text, "XX"], ["EXEC"]]);
   // For a user without permission for MULTI, the two commands have run by themselves.
