@@ -8,14 +8,18 @@ use aryavarth_raft::{Log, Stored, Vote};
 
 use crate::entry_log::{EntryId, EntryIndex, EntryLog, LoggedPayload};
 use crate::error::{Error, Result};
+use crate::raft::backlog::BacklogMeter;
 use crate::raft::{membership, vote};
+use crate::runtime::Moment;
 
 /// Approximate bytes of entries that are read at once.
 const READ_AT_ONCE: u64 = 4 << 20;
 
+/// Also returns the entries that are not applied yet.
+///
 /// # Errors
 /// [`Error::Fenced`] if the log cannot be read or understood.
-pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<Stored> {
+pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<(Stored, BacklogMeter)> {
     let state = entries.state();
     let (vote, leader_lease) = match state.vote {
         None => (Vote::default(), Duration::ZERO),
@@ -33,17 +37,24 @@ pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<Stored> {
         log.extend_to(last_of_term(entries, after(log.last()), end)?);
     }
     // The store knows only the configurations that are applied.
+    let mut backlog = BacklogMeter::default();
     let mut next = after(state.applied);
     while next < end {
         let read = entries.read(next..end, READ_AT_ONCE).map_err(unusable)?;
         next = after(Some(read.last().ok_or_else(|| missing(next))?.id));
         for entry in read {
-            if let LoggedPayload::Config(bytes) = entry.payload {
-                log.add_config(entry.id, decode(&bytes)?);
+            match entry.payload {
+                LoggedPayload::Config(bytes) => log.add_config(entry.id, decode(&bytes)?),
+                LoggedPayload::Effects(batch) => {
+                    backlog.push_entry(entry.id.index, batch.len() as u64, Moment::now());
+                }
+                LoggedPayload::NoOp => {}
             }
         }
     }
-    Ok(Stored { vote, leader_lease, log, committed: state.committed, applied: state.applied })
+    let stored =
+        Stored { vote, leader_lease, log, committed: state.committed, applied: state.applied };
+    Ok((stored, backlog))
 }
 
 fn after(id: Option<EntryId>) -> u64 {

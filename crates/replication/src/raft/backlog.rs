@@ -18,6 +18,8 @@ const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
 /// Further small entries are counted together: a follower that catches up may store millions.
 const SINGLE_ENTRIES: usize = 4096;
+/// The effects of one step. If the disk suddenly matters, a longer step would hide that for long.
+const MAX_STEP: u64 = 1024;
 /// A replica that is faster than both reports nothing.
 const NOTABLE_TIME: Duration = Duration::from_millis(100);
 const NOTABLE_EFFECT_TIME: Duration = Duration::from_micros(100);
@@ -62,15 +64,18 @@ impl BacklogMeter {
     pub fn push(&mut self, entries: &[Entry], at: Moment) {
         for entry in entries {
             if let Payload::Data(batch) = &entry.payload {
-                let effects = batch.len() as u64;
-                let (index, is_long) = (entry.id.index, self.entries.len() >= SINGLE_ENTRIES);
-                match self.entries.back_mut().filter(|it| is_long && it.effects < SAMPLE_EFFECTS) {
-                    Some(last) => (last.index, last.effects) = (index, last.effects + effects),
-                    None => self.entries.push_back(Stored { index, effects, at }),
-                }
-                self.effects += effects;
+                self.push_entry(entry.id.index, batch.len() as u64, at);
             }
         }
+    }
+
+    pub fn push_entry(&mut self, index: EntryIndex, effects: u64, at: Moment) {
+        let is_long = self.entries.len() >= SINGLE_ENTRIES;
+        match self.entries.back_mut().filter(|it| is_long && it.effects < SAMPLE_EFFECTS) {
+            Some(last) => (last.index, last.effects) = (index, last.effects + effects),
+            None => self.entries.push_back(Stored { index, effects, at }),
+        }
+        self.effects += effects;
     }
 
     pub fn truncate_after(&mut self, last: Option<EntryIndex>) {
@@ -81,8 +86,8 @@ impl BacklogMeter {
     /// Begins to apply entries up to `last`, or fewer, so that the estimate stays current. Returns the
     /// last of them, and the number of their effects.
     pub fn begin_step(&mut self, mut last: EntryIndex, now: Moment) -> (EntryIndex, u64) {
-        let in_time = SAMPLE_TIME.as_nanos() / self.effect_times[0].as_nanos().max(1);
-        let (most, mut effects) = (SAMPLE_EFFECTS.max(in_time as u64), 0);
+        let most = self.effects_in_sample_time().clamp(SAMPLE_EFFECTS, MAX_STEP);
+        let mut effects = 0;
         for entry in self.entries.iter().take_while(move |entry| entry.index <= last) {
             effects += entry.effects;
             if effects >= most {
@@ -100,10 +105,17 @@ impl BacklogMeter {
         self.effects -= self.entries.drain(..applied).map(|entry| entry.effects).sum::<u64>();
         self.sample.time += now - self.applying_since.take().unwrap_or(now);
         let Sample { effects, time } = self.sample;
-        if effects >= SAMPLE_EFFECTS || time >= SAMPLE_TIME {
+        // A low speed slows writes down, so a few fast effects must be able to correct it.
+        let enough = self.effects_in_sample_time().clamp(1, SAMPLE_EFFECTS);
+        if effects >= enough || time >= SAMPLE_TIME {
             self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];
             self.sample = Sample::default();
         }
+    }
+
+    /// At the last measured speed.
+    fn effects_in_sample_time(&self) -> u64 {
+        (SAMPLE_TIME.as_nanos() / self.effect_times[0].as_nanos().max(1)) as u64
     }
 
     /// `None` if the replica keeps up easily.
@@ -134,7 +146,8 @@ mod tests {
 
     #[test]
     fn two_slow_steps_make_a_backlog_and_one_does_not() {
-        let (mut meter, mut now) = (BacklogMeter::default(), Moment::now());
+        let mut meter = BacklogMeter::default();
+        let mut now = Moment::now();
         let mut batch = WriteBatch::new();
         (0..200_u8).for_each(|key| _ = batch.set([key], ""));
         let payload = Payload::Data(Arc::new(batch));
@@ -148,5 +161,18 @@ mod tests {
         }
         meter.truncate_after(Some(EntryIndex(1)));
         assert_eq!(meter.estimate(now).unwrap().time, Duration::ZERO);
+    }
+
+    #[test]
+    fn one_fast_effect_corrects_the_speed_of_two_huge_values() {
+        let mut meter = BacklogMeter::default();
+        let mut now = Moment::now();
+        for (index, micros, is_slow) in [(0, 200_000, false), (1, 200_000, true), (2, 5, false)] {
+            meter.push_entry(EntryIndex(index), 1, now);
+            meter.begin_step(EntryIndex(index), now);
+            now = now + Duration::from_micros(micros);
+            meter.end_step(EntryIndex(index), now);
+            assert_eq!(meter.estimate(now).is_some(), is_slow);
+        }
     }
 }

@@ -106,11 +106,13 @@ impl Replica {
     /// Opens the replica of `shard` in the store. It does nothing until its tasks run.
     pub fn open(shard: ShardId, context: &NodeContext) -> Result<Arc<Replica>> {
         let log = context.store.log(shard)?;
-        let (stored, timeouts) = (read_stored(log.as_ref())?, context.timing.timeouts());
+        let (stored, backlog) = read_stored(log.as_ref())?;
+        let timeouts = context.timing.timeouts();
         let lease = Arc::new(SharedLease::new(timeouts.trusted_lease()));
         let now = Moment::now().into();
         let mut state =
             State::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
+        state.backlog = backlog;
         Ok(Arc::new(Replica {
             shard,
             node: context.node,
@@ -187,8 +189,13 @@ impl Replica {
 
     fn perform(self: &Arc<Self>, actions: Actions) {
         actions.requests.into_iter().for_each(|request| self.send(request));
-        // Slower writes would not help a replica with a corrupt log.
-        let backlog = actions.backlog.filter(|_| !self.gate.is_blocked()).map(wire::backlog);
+        let backlog = actions.backlog.map(|mut backlog| {
+            // A replica with a corrupt log is behind, but slower writes would not help it.
+            if self.gate.is_blocked() {
+                backlog.effect_time = Duration::ZERO;
+            }
+            wire::backlog(backlog)
+        });
         #[cfg(feature = "simulation")]
         let backlog = backlog.filter(|_| {
             !aryavarth::planted::is_planted(aryavarth::planted::Planted::BacklogNotReported)
