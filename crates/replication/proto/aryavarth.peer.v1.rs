@@ -129,6 +129,9 @@ pub struct Answer {
     /// Absent if the replica applies entries quickly.
     #[prost(message, optional, tag = "15")]
     pub backlog: ::core::option::Option<Backlog>,
+    /// The node stops as soon as the other replicas can do without it.
+    #[prost(bool, tag = "16")]
+    pub stopping: bool,
     /// An answer without a known body is a refusal.
     #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub body: ::core::option::Option<answer::Body>,

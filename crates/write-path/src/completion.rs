@@ -54,6 +54,7 @@ impl State {
             let batch = self.in_flight.pop_front().expect("just seen");
             self.bytes_in_flight -= batch.proposed.batch.bytes();
             completed.operations += batch.operations;
+            completed.bytes += batch.proposed.batch.bytes();
             completed.proposed_at = batch.proposed_at;
             let failed = || self.outcomes.failure(batch.proposed.number).is_some();
             #[cfg(feature = "simulation")]

@@ -144,6 +144,7 @@ struct Gathering {
 struct CompletedBatches {
     /// Number of their effects.
     operations: usize,
+    bytes: u64,
     /// When the last of them was proposed.
     proposed_at: Duration,
     /// Those of which the observer is notified when the queue is no longer locked, in order.

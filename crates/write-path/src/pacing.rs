@@ -16,7 +16,8 @@ const MAX_HOLD: Duration = Duration::from_secs(2);
 /// The limits that the last completed batch has left.
 #[derive(Default)]
 pub(crate) struct Pacing {
-    max_batch: Option<usize>,
+    /// In effects and in bytes.
+    max_batch: Option<(usize, u64)>,
     /// By the monotonic clock.
     paused_until: Option<Duration>,
 }
@@ -27,8 +28,13 @@ impl State {
         let backpressure = self.log.backpressure();
         let start = self.pacing.paused_until.unwrap_or_default().max(completed.proposed_at);
         let pausing = backpressure.filter(|it| it.needs_pauses());
-        let paused_until = pausing.map(|it| start + it.pause_after(completed.operations));
-        self.pacing = Pacing { max_batch: backpressure.map(Backpressure::max_batch), paused_until };
+        let paused_until = pausing.map(|it| {
+            let until = start + it.pause_after(completed.operations, completed.bytes);
+            // An earlier estimate may have been far too high.
+            until.min(clock::monotonic() + it.max_pause())
+        });
+        let max_batch = backpressure.map(|it| (it.max_batch(), it.max_batch_bytes()));
+        self.pacing = Pacing { max_batch, paused_until };
         Some(paused_until?.min(clock::monotonic() + MAX_HOLD))
     }
 
@@ -40,8 +46,12 @@ impl State {
     /// Whether the next command must wait because of backpressure.
     #[inline]
     pub(super) fn is_throttled(&self) -> bool {
-        let is_reached = |most| self.open.batch.len() >= most || self.pauses_beyond(MAX_HOLD);
-        self.pacing.max_batch.is_some_and(is_reached)
+        self.pacing.max_batch.is_some_and(|(effects, bytes)| {
+            let batch = &self.open.batch;
+            batch.len() >= effects
+                || (!batch.is_empty() && batch.bytes() >= bytes)
+                || self.pauses_beyond(MAX_HOLD)
+        })
     }
 
     /// Whether work that proposes many batches of its own must wait before the next one.

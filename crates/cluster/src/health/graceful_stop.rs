@@ -2,6 +2,7 @@
 //!
 //! It judges them as the status does, but by fresh reports of the leaders. They must also have all
 //! entries that were committed at the request: a burst of writes takes seconds to show as a delay.
+//! Meanwhile the leaders [slow writes down](Group::announce_stop), so that these copies gain on them.
 //!
 //! It waits only for copies that run. Otherwise no cluster could be stopped as a whole.
 
@@ -9,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::Group;
-use aryavarth_topology::NodeId;
+use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::{Instant, timeout};
 
 use crate::health::assessment::missing_for_leader;
 use crate::member::Member;
 use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
-use crate::tasks::{all, spawn};
+use crate::tasks::spawn;
 
 /// The service file and the chart give a stop two minutes more.
 const MAX_WAIT: Duration = Duration::from_secs(300);
@@ -42,17 +43,30 @@ impl Member {
     /// Waits while the stop of this node would halt the writes of a shard until another node has
     /// caught up, but at most for some minutes.
     pub async fn await_other_copies(self: &Arc<Self>) {
-        let groups = self.node.groups().into_iter();
-        let waits = groups.map(|group| spawn(await_group(Arc::clone(self), group)));
-        if timeout(MAX_WAIT, all(waits.collect())).await.is_err() {
+        // During a long wait for one shard, the copies of another may fall behind.
+        let waiting = async { while await_groups(self).await {} };
+        if timeout(MAX_WAIT, waiting).await.is_err() {
             tracing::warn!("other nodes still behind: stopping anyway; writes wait for them");
         }
     }
 }
 
-async fn await_group(member: Arc<Member>, group: Group) {
+/// Returns whether a copy has delayed the stop for long.
+async fn await_groups(member: &Arc<Member>) -> bool {
+    let groups = member.node.groups().into_iter();
+    let waits: Vec<_> = groups.map(|group| spawn(await_group(Arc::clone(member), group))).collect();
+    let mut is_delayed = false;
+    for wait in waits {
+        is_delayed |= wait.await.unwrap_or(false);
+    }
+    is_delayed
+}
+
+async fn await_group(member: Arc<Member>, group: Group) -> bool {
+    group.announce_stop();
     let goal = group.status().committed.map(|id| id.index.0);
-    let (begun, mut interval) = (Instant::now(), FIRST_INTERVAL);
+    let begun = Instant::now();
+    let mut interval = FIRST_INTERVAL;
     let mut last_needed: Option<Instant> = None;
     while !member.lifetime.is_stopping() {
         match others(&member, &group, goal).await {
@@ -65,11 +79,19 @@ async fn await_group(member: Arc<Member>, group: Group) {
                 }
             }
             Others::Absent if last_needed.is_some_and(|at| at.elapsed() < PATIENCE) => {}
-            Others::Ready | Others::Absent => return,
+            // The request may have come during an election.
+            Others::Absent if begun.elapsed() < PATIENCE && is_another_behind(&member) => {}
+            Others::Ready | Others::Absent => break,
         }
         member.lifetime.rest(interval).await;
         interval = LAST_INTERVAL.min(2 * interval);
     }
+    last_needed.is_some()
+}
+
+fn is_another_behind(member: &Member) -> bool {
+    let own = member.id().0;
+    member.known().summary.behind.iter().any(|node| *node != own)
 }
 
 /// A copy is ready only with the entry `goal`.
@@ -87,7 +109,7 @@ async fn others(member: &Member, group: &Group, goal: Option<u64>) -> Others {
         return Others::Ready;
     }
     for node in late {
-        ready += usize::from(can_catch_up(member, node).await);
+        ready += usize::from(can_catch_up(member, node, group.shard()).await);
         if ready * 2 > led.voters.len() {
             return Others::CatchingUp(node);
         }
@@ -107,10 +129,13 @@ async fn report(member: &Member, group: &Group) -> Option<LeaderReport> {
 }
 
 /// Asks the node. One that has just stopped is not silent yet, and one behind a narrow link may be.
-async fn can_catch_up(member: &Member, node: NodeId) -> bool {
+async fn can_catch_up(member: &Member, node: NodeId, shard: ShardId) -> bool {
     match ask(member, node, &PeerRequest::Health).await {
         Some(PeerResponse::Health(health)) => {
-            !health.leaving && !health.disk_full && !health.has_stopped_replicas
+            !health.leaving
+                && !health.disk_full
+                && !health.has_stopped_replicas
+                && !health.blocked.contains(&shard.0)
         }
         // A congested link may delay the answer.
         _ => member.known().summary.behind.contains(&node.0),

@@ -2,7 +2,11 @@
 //!
 //! At the target, writes go as fast as the followers apply them. Above it they go at no less than
 //! half of that speed. So they also continue when a follower with a long backlog becomes needed.
+//!
+//! While a node waits to stop, the majority is one without it. Writes then also take at most half of
+//! what that majority can receive. Otherwise it would never catch up under a lasting load.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::raft::backlog::Backlog;
@@ -11,17 +15,21 @@ use crate::raft::timing::{Timeout, Timing};
 const TARGET: Timeout = Timeout::from_millis(750);
 /// A batch may always have this many effects.
 const MIN_BATCH: usize = 16;
+/// The longest pause for a narrow link: its measurement may include an outage.
+const MAX_LINK_PAUSE: Duration = Duration::from_secs(2);
 
-/// The limits for the writes of a shard whose followers apply entries slowly.
+/// The limits for the writes of a shard whose followers receive or apply entries slowly.
 #[derive(Clone, Copy, Debug)]
 pub struct Backpressure {
     backlog: Backlog,
+    /// The bytes a second that the followers receive, if that is a limit.
+    rate: Option<NonZeroU64>,
     target: Duration,
 }
 
 impl Backpressure {
-    pub(crate) fn new(backlog: Backlog, timing: Timing) -> Backpressure {
-        Backpressure { backlog, target: timing.of(TARGET) }
+    pub(crate) fn new(backlog: Backlog, rate: Option<NonZeroU64>, timing: Timing) -> Backpressure {
+        Backpressure { backlog, rate, target: timing.of(TARGET) }
     }
 
     /// The number of effects at which a batch takes no more commands.
@@ -29,14 +37,26 @@ impl Backpressure {
         ((self.target / 2).div_duration_f64(self.backlog.effect_time) as usize).max(MIN_BATCH)
     }
 
-    /// Whether batches need pauses between them.
-    pub fn needs_pauses(self) -> bool {
-        self.backlog.time >= self.target / 3
+    /// The same in bytes.
+    pub fn max_batch_bytes(self) -> u64 {
+        self.rate.map_or(u64::MAX, |rate| rate.get().div_ceil(8))
     }
 
-    /// The time from a batch with so many effects to the next one.
-    pub fn pause_after(self, effects: usize) -> Duration {
+    /// Whether batches need pauses between them.
+    pub fn needs_pauses(self) -> bool {
+        self.rate.is_some() || self.backlog.time >= self.target / 3
+    }
+
+    /// The time from a batch with so many effects and bytes to the next one.
+    pub fn pause_after(self, effects: usize, bytes: u64) -> Duration {
         let factor = self.backlog.time.div_duration_f64(self.target).min(2.0);
-        self.backlog.effect_time.mul_f64(effects as f64 * factor).min(self.backlog.time)
+        let to_apply = self.backlog.effect_time.mul_f64(effects as f64 * factor);
+        let to_send = self.rate.map_or(0.0, |rate| bytes as f64 / rate.get() as f64);
+        to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_pause())
+    }
+
+    /// The limit for the pauses of all earlier batches together.
+    pub fn max_pause(self) -> Duration {
+        self.backlog.time.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
     }
 }

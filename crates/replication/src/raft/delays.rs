@@ -9,6 +9,7 @@
 //! follower has it. The follower [estimates](crate::raft::backlog) the second part.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::entry_log::{EntryId, Term};
@@ -24,6 +25,9 @@ use crate::security::identity::NodeId;
 const MAX_DELAY: Timeout = Timeout::from_secs(2);
 /// A younger backlog does not count: its estimate may come from other kinds of writes.
 const MIN_AGE: Timeout = Timeout::from_secs(1);
+/// A follower that needs this long for a round receives entries as fast as it can. Its speed is then
+/// measured in periods of this length.
+const SATURATION: Timeout = Timeout::from_secs(1);
 
 /// The delay of a replica, if it is behind. It needs `to_store` for the committed entries.
 pub(crate) fn behind(
@@ -43,26 +47,66 @@ struct Round {
     previous: Duration,
 }
 
+/// What an answer says about a follower.
+#[derive(Clone, Copy)]
+pub(crate) struct Feedback {
+    pub backlog: Option<Backlog>,
+    /// Of the entries in the request.
+    pub bytes: u64,
+    pub stopping: bool,
+}
+
+/// How fast a follower receives and stores entries.
+#[derive(Default)]
+struct Intake {
+    /// The start of the running measurement, and its bytes so far.
+    period: Option<(Moment, u64)>,
+    /// Bytes a second.
+    rate: Option<NonZeroU64>,
+}
+
 #[derive(Default)]
 pub(crate) struct Delays {
     term: Term,
     /// Of the followers that lack committed entries.
     rounds: BTreeMap<NodeId, Round>,
     backlogs: BTreeMap<NodeId, Backlog>,
+    intakes: BTreeMap<NodeId, Intake>,
+    /// The followers that will stop, and when they last said so.
+    stopping: BTreeMap<NodeId, Moment>,
+    own_stop: bool,
 }
 
 impl Delays {
+    pub fn expect_own_stop(&mut self) {
+        self.own_stop = true;
+    }
+
+    pub fn expects_own_stop(&self) -> bool {
+        self.own_stop
+    }
+
+    fn expects_stop(&self) -> bool {
+        self.own_stop || !self.stopping.is_empty()
+    }
+
     /// Call this after `raft` has processed an answer of `from`.
-    pub fn note(&mut self, raft: &Raft, from: NodeId, backlog: Option<Backlog>, now: Moment) {
+    pub fn note(&mut self, raft: &Raft, from: NodeId, feedback: Feedback, timing: Timing) {
         if self.term != raft.term() {
-            *self = Delays { term: raft.term(), ..Delays::default() };
+            *self = Delays { term: raft.term(), own_stop: self.own_stop, ..Delays::default() };
         }
         if !self.is_current(raft) {
             return;
         }
+        let now = Moment::now();
         self.backlogs.remove(&from);
-        self.backlogs.extend(backlog.map(|backlog| (from, backlog)));
-        let (members, goal) = (raft.members().addresses(), raft.last_committed());
+        self.backlogs.extend(feedback.backlog.map(|backlog| (from, backlog)));
+        self.stopping.retain(|node, at| *node != from && now - *at < timing.of(MAX_DELAY));
+        self.stopping.extend(feedback.stopping.then_some((from, now)));
+        self.measure_intake(from, feedback.bytes, timing.of(SATURATION), now);
+        let members = raft.members().addresses();
+        let goal = raft.last_committed();
+        self.intakes.retain(|node, _| members.contains_key(node));
         let lacks = |node: &NodeId| *node != raft.node() && raft.matched(*node) < goal;
         self.backlogs.retain(|node, _| members.contains_key(node));
         self.rounds.retain(|node, _| members.contains_key(node) && lacks(node));
@@ -71,6 +115,25 @@ impl Delays {
             let round = self.rounds.entry(node).or_insert(first);
             if raft.matched(node) >= round.goal {
                 *round = Round { previous: now - round.begun, ..first };
+            }
+        }
+    }
+
+    fn measure_intake(&mut self, node: NodeId, bytes: u64, saturation: Duration, now: Moment) {
+        if self.time_to_store(node) < saturation {
+            // Until the stop is over, the speed stays known. The follower would fall behind again.
+            if !self.expects_stop() {
+                self.intakes.remove(&node);
+            } else if let Some(intake) = self.intakes.get_mut(&node) {
+                intake.period = None;
+            }
+        } else if bytes > 0 {
+            let intake = self.intakes.entry(node).or_default();
+            let (begun, sum) = intake.period.map_or((now, 0), |(begun, sum)| (begun, sum + bytes));
+            intake.period = Some((begun, sum));
+            if now - begun >= saturation {
+                let rate = NonZeroU64::new((sum as f64 / (now - begun).as_secs_f64()) as u64);
+                *intake = Intake { period: Some((now, 0)), rate };
             }
         }
     }
@@ -97,18 +160,45 @@ impl Delays {
 
     /// On the leader: the limits that the slowest member of the fastest majority needs.
     pub fn backpressure(&self, raft: &Raft, timing: Timing) -> Option<Backpressure> {
-        if self.backlogs.is_empty() || !self.is_current(raft) {
+        if (self.backlogs.is_empty() && !self.expects_stop()) || !self.is_current(raft) {
             return None;
         }
-        let of_majority = |voters: &BTreeSet<NodeId>| {
-            // A follower that receives no entries has no backlog, and is of no help.
-            let receiving =
-                voters.iter().filter(|it| self.time_to_store(**it) <= timing.of(MAX_DELAY));
-            let mut backlogs: Vec<_> = receiving.map(|it| self.backlogs.get(it).copied()).collect();
-            backlogs.sort_unstable();
-            backlogs.get(voters.len() / 2).copied().flatten()
+        let mut backlog = None;
+        let mut rate = None;
+        for voters in raft.members().voter_sets() {
+            backlog = backlog.max(self.backlog_of_majority(voters, timing));
+            for node in self.majority_after_stop(raft, voters) {
+                backlog = backlog.max(self.backlogs.get(&node).copied());
+                let own = self.intakes.get(&node).and_then(|intake| intake.rate);
+                rate = rate.into_iter().chain(own).min();
+            }
+        }
+        (backlog.is_some() || rate.is_some())
+            .then(|| Backpressure::new(backlog.unwrap_or_default(), rate, timing))
+    }
+
+    fn backlog_of_majority(&self, voters: &BTreeSet<NodeId>, timing: Timing) -> Option<Backlog> {
+        // A follower that receives no entries has no backlog, and is of no help.
+        let receiving = voters.iter().filter(|it| self.time_to_store(**it) <= timing.of(MAX_DELAY));
+        let mut backlogs: Vec<_> = receiving.map(|it| self.backlogs.get(it).copied()).collect();
+        backlogs.sort_unstable();
+        backlogs.get(voters.len() / 2).copied().flatten()
+    }
+
+    /// The fastest majority without the voters that will stop. Empty if none will, or too many.
+    fn majority_after_stop(&self, raft: &Raft, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let stops = |node: &NodeId| {
+            self.stopping.contains_key(node) || (self.own_stop && *node == raft.node())
         };
-        let backlog = raft.members().voter_sets().iter().filter_map(of_majority).max()?;
-        Some(Backpressure::new(backlog, timing))
+        let mut staying: Vec<_> = voters.iter().copied().filter(|node| !stops(node)).collect();
+        let majority = voters.len() / 2 + 1;
+        if !(majority..voters.len()).contains(&staying.len()) {
+            return Vec::new();
+        }
+        staying.sort_by_cached_key(|node| {
+            self.time_to_store(*node) + self.backlogs.get(node).copied().unwrap_or_default().time
+        });
+        staying.truncate(majority);
+        staying
     }
 }

@@ -24,7 +24,8 @@ use crate::network::peers::{Peer, Peers};
 use crate::network::wire;
 use crate::proto;
 use crate::raft::apply_gate::Gate;
-use crate::raft::entry::{Outgoing, Raft, Request};
+use crate::raft::delays::Feedback;
+use crate::raft::entry::{Outgoing, Raft, Request, weight};
 use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
 use crate::raft::marks::Marks;
@@ -201,7 +202,8 @@ impl Replica {
             !aryavarth::planted::is_planted(aryavarth::planted::Planted::BacklogNotReported)
         });
         for (answer, respond) in actions.answers {
-            respond(proto::Answer { backlog, ..wire::answer(answer, self.store.fullness()) });
+            let answer = wire::answer(answer, self.store.fullness());
+            respond(proto::Answer { backlog, stopping: actions.stopping, ..answer });
         }
         actions.outcomes.into_iter().for_each(|(done, outcome)| done(outcome));
         self.changed.notify_waiters();
@@ -217,23 +219,24 @@ impl Replica {
     pub fn send(self: &Arc<Self>, Outgoing { ticket, request }: Outgoing) {
         let (Some(peer), Ok(encoded)) = (self.peer(ticket.to), wire::request(self.shard, &request))
         else {
-            return self.note_answer(ticket, None);
+            return self.note_answer(ticket, 0, None);
         };
-        let link = match request.body {
-            Body::Append { .. } => &peer.entries,
-            _ => &peer.urgent,
+        let (link, bytes) = match &request.body {
+            Body::Append { entries, .. } => (&peer.entries, entries.iter().map(weight).sum()),
+            _ => (&peer.urgent, 0),
         };
         let replica = Arc::downgrade(self);
         let on_answer = move |answer| {
             if let Some(replica) = replica.upgrade() {
-                replica.note_answer(ticket, answer);
+                replica.note_answer(ticket, bytes, answer);
             }
         };
         let first_needed = needed::report(&self.state().raft);
         link.send(proto::Request { first_needed, ..encoded }, Box::new(on_answer));
     }
 
-    fn note_answer(self: &Arc<Self>, ticket: Ticket, received: Option<proto::Answer>) {
+    /// The request had so many `bytes` of entries.
+    fn note_answer(self: &Arc<Self>, ticket: Ticket, bytes: u64, received: Option<proto::Answer>) {
         let answer = received.as_ref().map_or(Response::Refused, wire::to_answer);
         #[cfg(feature = "simulation")]
         let answer = match aryavarth::planted::Planted::CommitMiscounted {
@@ -245,7 +248,8 @@ impl Replica {
             if let Some(received) = received.filter(|_| answer != Response::Refused) {
                 state.disk_space.note(ticket.to, ticket.sent.into(), wire::to_fullness(&received));
                 let backlog = received.backlog.map(wire::to_backlog);
-                state.delays.note(&state.raft, ticket.to, backlog, Moment::now());
+                let feedback = Feedback { backlog, bytes, stopping: received.stopping };
+                state.delays.note(&state.raft, ticket.to, feedback, self.timing);
             }
         });
     }

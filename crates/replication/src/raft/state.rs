@@ -66,6 +66,7 @@ pub(crate) struct Actions {
     pub answers: Vec<(Response, Respond)>,
     /// What the answers report.
     pub backlog: Option<Backlog>,
+    pub stopping: bool,
     pub outcomes: Vec<(Done, Result<EntryIndex>)>,
 }
 
@@ -253,7 +254,14 @@ impl State {
         let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
         let answers: Vec<_> = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
         let backlog = answers.first().and_then(|_| self.backlog.estimate(Moment::now()));
-        Actions { requests, answers, backlog, outcomes: std::mem::take(&mut self.outcomes) }
+        let stopping = self.delays.expects_own_stop();
+        Actions {
+            requests,
+            answers,
+            backlog,
+            stopping,
+            outcomes: std::mem::take(&mut self.outcomes),
+        }
     }
 
     /// Stops for good, and fails everything that waits.
@@ -262,12 +270,7 @@ impl State {
         self.fail_pending_after(None, &STOPPED_EARLY);
         let answers =
             self.held.drain(..).map(|(_, respond)| (Response::Refused, respond)).collect();
-        Actions {
-            requests: Vec::new(),
-            answers,
-            backlog: None,
-            outcomes: std::mem::take(&mut self.outcomes),
-        }
+        Actions { answers, outcomes: std::mem::take(&mut self.outcomes), ..Actions::default() }
     }
 }
 

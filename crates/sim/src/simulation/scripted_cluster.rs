@@ -253,14 +253,16 @@ impl ScriptedCluster {
         self.machines[&machine].set_effect_time(time);
     }
 
-    /// Stops a node as after `SIGTERM`.
-    pub fn stop_gracefully(&mut self, machine: MachineId) {
+    /// Stops a node as after `SIGTERM`. Repeats `meanwhile` until then, which must let time pass.
+    pub fn stop_gracefully(&mut self, machine: MachineId, meanwhile: impl Fn(&ScriptedCluster)) {
         let Ok(process) = self.process(machine) else { return };
         let Running { host, server } = process.running.clone();
-        // A panic is recorded as a violation.
-        let _ = self
-            .runtime
-            .block_on(async { host.spawn(async move { server.hand_over().await }).await });
+        let entered = self.runtime.enter();
+        let stopping = host.spawn(async move { server.hand_over().await });
+        drop(entered);
+        while !stopping.is_finished() {
+            meanwhile(self);
+        }
         self.crash(machine, CrashPlan::KillProcess);
     }
 

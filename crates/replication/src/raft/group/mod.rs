@@ -116,6 +116,12 @@ impl Group {
         state.delays.backpressure(&state.raft, self.0.timing)
     }
 
+    /// Announces that this node will stop. [Backpressure](Group::backpressure) then lets the replicas
+    /// catch up that must replace it.
+    pub fn announce_stop(&self) {
+        self.0.state().delays.expect_own_stop();
+    }
+
     /// Whether this node leads and can answer reads.
     pub fn is_leader(&self) -> bool {
         self.0.state().is_ready()

@@ -78,7 +78,7 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
             scene.assert_status(&scene.machines, Condition::AtRisk);
             assert!(scene.readiness_problem(slow).is_some());
         }
-        scene.cluster.stop_gracefully([leader, fast][victim]);
+        scene.cluster.stop_gracefully([leader, fast][victim], |it| it.wait(SECOND / 100));
         scene.assert_writes_continue([fast, leader][victim]);
     }
 }
@@ -89,6 +89,35 @@ fn a_graceful_stop_does_not_wait_for_a_node_that_is_down() {
     scene.cluster.crash(down, CrashPlan::KillProcess);
     scene.load(leader, 2);
     let begun = scene.cluster.now();
-    scene.cluster.stop_gracefully(other);
+    scene.cluster.stop_gracefully(other, |it| it.wait(SECOND / 100));
     assert!(scene.cluster.now() - begun < 2 * SECOND);
+}
+
+#[test]
+fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
+    for (victim, is_narrow) in [(0, false), (1, false), (0, true), (1, true)] {
+        let (mut scene, leader, [slow, fast]) = Scene::replicated();
+        match is_narrow {
+            true => scene.disturb(LinkFault::Narrow(250_000), |_, to| to == slow),
+            false => scene.cluster.set_effect_time(slow, SECOND / 5),
+        }
+        let set = request(&[b"SET".to_vec(), b"key".to_vec(), vec![b'x'; 50_000]]);
+        let write = |cluster: &ScriptedCluster| {
+            let begun = cluster.now();
+            let connection = cluster.connect(leader).unwrap();
+            connection.send(&set);
+            // A handover closes the connection.
+            let _ = cluster.receive(&connection);
+            assert!(cluster.now() - begun < 5 * SECOND);
+            cluster.wait(SECOND / 10);
+        };
+        (0..80).for_each(|_| write(&scene.cluster));
+        scene.assert_status(&scene.machines, Condition::AtRisk);
+        let begun = scene.cluster.now();
+        scene.cluster.stop_gracefully([leader, fast][victim], |cluster| {
+            assert!(cluster.now() - begun < 40 * SECOND, "victim {victim}, narrow: {is_narrow}");
+            write(cluster);
+        });
+        scene.assert_writes_continue([fast, leader][victim]);
+    }
 }
