@@ -125,10 +125,10 @@ tests:
   - name: FollowerBehind
     interval: 1m
     input_series:
-      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="2"}'
-        values: '0x9 2000+100x60'
-      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="3"}'
-        values: '90000-1000x70'
+      - series: 'aryavarth_shard_follower_behind_seconds{job="aryavarth",instance="a",shard="1",node="2"}'
+        values: '0x9 3+1x60'
+      - series: 'aryavarth_shard_follower_behind_seconds{job="aryavarth",instance="a",shard="1",node="3"}'
+        values: '0x9 90-10x9 0x50'
     alert_rule_test:
       - {alertname: AryavarthFollowerBehind, eval_time: 15m}
       - alertname: AryavarthFollowerBehind

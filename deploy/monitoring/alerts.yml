@@ -54,7 +54,7 @@ groups:
           summary: "Shard {{ $labels.shard }} of {{ $labels.job }} lacks a running replica"
           description: "Start the missing node, or replace it. Another failure may stop the shard."
       - alert: AryavarthFollowerBehind
-        expr: aryavarth_shard_follower_lag > 1000 and delta(aryavarth_shard_follower_lag[5m]) >= 0
+        expr: aryavarth_shard_follower_behind_seconds > 0
         for: 10m
         labels: {severity: warning}
         annotations:

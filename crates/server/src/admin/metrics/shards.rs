@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth_cluster::status::Condition;
 use aryavarth_cluster::{Clustered, Standings};
-use aryavarth_replication::{EntryId, EntryIndex, GroupStatus, Role, SnapshotProgress};
+use aryavarth_replication::{
+    EntryId, EntryIndex, GroupStatus, MemberStatus, Role, SnapshotProgress,
+};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
@@ -147,20 +149,31 @@ fn of_replicas(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
 }
 
 fn of_followers(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
-    let mut family = page.describe(
+    let mut each =
+        |name, help, unit, value: fn(&GroupStatus, &MemberStatus) -> u64| -> fmt::Result {
+            let mut family = page.describe(name, help, unit, MetricType::Gauge)?;
+            for status in statuses.iter().filter(|status| leads(status)) {
+                let me = status.leadership.leader.as_ref().map(|leader| leader.node);
+                for member in status.members.iter().filter(|member| Some(member.node) != me) {
+                    let labels =
+                        [("shard", status.shard.to_string()), ("node", member.node.to_string())];
+                    family.encode_family(&labels)?.encode_gauge(&value(status, member))?;
+                }
+            }
+            Ok(())
+        };
+    each(
         "aryavarth_shard_follower_lag",
         "Entries that a follower is behind its leader",
         None,
-        MetricType::Gauge,
+        |status, member| behind(status.last, member.matched),
     )?;
-    for status in statuses.iter().filter(|status| leads(status)) {
-        let me = status.leadership.leader.as_ref().map(|leader| leader.node);
-        for member in status.members.iter().filter(|member| Some(member.node) != me) {
-            let labels = [("shard", status.shard.to_string()), ("node", member.node.to_string())];
-            let lag = behind(status.last, member.matched);
-            family.encode_family(&labels)?.encode_gauge(&lag)?;
-        }
-    }
+    each(
+        "aryavarth_shard_follower_behind",
+        "The delay of a follower that cannot replace another copy now; otherwise 0",
+        Some(&Unit::Seconds),
+        |_, member| member.behind.map_or(0, |delay| delay.as_secs().max(1)),
+    )?;
     let mut family = page.describe(
         "aryavarth_shard_snapshot_sent",
         "Keys and values that a follower was sent of the snapshot under way",
