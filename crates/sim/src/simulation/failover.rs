@@ -1,7 +1,9 @@
 //! The promise of the status: if it is `ok`, any one node may fail, and writes continue within 5 s.
 //!
 //! Followers get slow disks or narrow links while clients write. Then a node fails, if it says `ok`.
+//! Otherwise it stops gracefully, which has the same promise.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
@@ -19,6 +21,8 @@ use super::world::World;
 /// How long the followers are slow before the failure.
 const SLOW_FOR: Duration = Duration::from_secs(6);
 const PROMISE: Duration = Duration::from_secs(5);
+/// For a graceful stop, in which the followers catch up while the clients go on.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 
@@ -27,25 +31,46 @@ impl World {
     pub(super) async fn check_failover(&mut self) -> Result<(), String> {
         self.cluster.await_leaders(self.cluster.elections()).await?;
         let Some(victim) = slow_down_followers(&mut self.cluster) else { return Ok(()) };
+        let was_ok = self.status_at(victim) == Some(Condition::Ok);
         let end = Instant::now() + SLOW_FOR;
         let is_early = |_: &Cluster| (Instant::now() < end).then(String::new);
         self.supervisor.await_none(&mut self.cluster, TIMEOUT, is_early).await?;
-        let process = self.cluster.machines.get(&victim).and_then(Machine::process);
-        let state = process.and_then(|it| it.running.server.summary()).map(|it| it.state);
+        let state = self.status_at(victim);
         self.cluster.trace.note(format_args!("status with slow followers: {state:?}"));
         if state == Some(Condition::Ok) {
-            self.cluster.crash(victim, CrashPlan::LoseUnsynced).await;
-            let written = self.write_to_each_shard().await;
+            let written = self.write_without(victim).await;
             written
                 .map_err(|why| format!("the status was ok, and machine {victim} failed: {why}"))?;
+        } else if was_ok {
+            self.hand_over(victim).await?;
+            let written = self.write_without(victim).await;
+            written.map_err(|why| format!("machine {victim} stopped gracefully: {why}"))?;
         }
         self.cluster.environment.faulty_network.set_faults(LinkFaults::new());
         self.cluster.machines.values().for_each(|machine| machine.set_effect_time(Duration::ZERO));
         Ok(())
     }
 
-    async fn write_to_each_shard(&self) -> Result<(), String> {
-        let (judge, most) = (self.judge(), self.cluster.environment.sharding.most());
+    fn status_at(&self, machine: MachineId) -> Option<Condition> {
+        Some(self.cluster.machines.get(&machine)?.process()?.running.server.summary()?.state)
+    }
+
+    async fn hand_over(&mut self, machine: MachineId) -> Result<(), String> {
+        let Some(process) = self.cluster.machines.get(&machine).and_then(Machine::process) else {
+            return Ok(());
+        };
+        let server = Arc::clone(&process.running.server);
+        let stop = process.running.host.spawn(async move { server.hand_over().await });
+        let waits =
+            |_: &Cluster| (!stop.is_finished()).then(|| format!("machine {machine} does not stop"));
+        self.supervisor.await_none(&mut self.cluster, STOP_TIMEOUT, waits).await
+    }
+
+    /// Turns a machine off, and writes to each shard.
+    async fn write_without(&mut self, victim: MachineId) -> Result<(), String> {
+        self.cluster.crash(victim, CrashPlan::LoseUnsynced).await;
+        let judge = self.judge();
+        let most = self.cluster.environment.sharding.most();
         let write = async |shard| {
             let subject = Subject::new(most, shard, 0);
             judge.insist_within(PROMISE, shard, &subject, Request::Add(1), Style::Plain).await
