@@ -87,7 +87,7 @@ class Run:
         self.output.flush()
 
     def load(self, node, work, seconds=None, extra=()):
-        """Without `seconds`, the work is one request for each key, in pipelines."""
+        """Without `seconds`, the work is one request for each key, in pipelines. Returns the requests a second."""
         shape = (50, 1, seconds) if seconds else (8, 32, TIMEOUT)
         options = ["-i", self.options.interval, "-r", self.options.rate if seconds else 0, *extra]
         start, requests = time.monotonic(), 0
@@ -98,7 +98,9 @@ class Run:
             requests += report.requests
             if report.missing or (report.errors and work != "soak"):
                 raise Failed(f"{work}: {report.missing:.0f} keys are missing, {report.errors:.0f} requests failed")
-        print(f"{'':12}{work}: {requests / (time.monotonic() - start):,.0f} requests/s", flush=True)
+        rate = requests / (time.monotonic() - start)
+        print(f"{'':12}{work}: {rate:,.0f} requests/s", flush=True)
+        return rate
 
     def finish(self):
         if not self.samples:
@@ -239,18 +241,35 @@ def slow_disks(run):
         run.load(node, "fill-strings")
         for server in servers:
             server.limit_reads(run.options.iops)
-        run.load(node, "set-uniform", run.options.seconds)
+        return run.load(node, "set-uniform", run.options.seconds)
 
     with Container(run.scratch / "single", run.options.limit) as single:
         run.note("single server")
         run.spawn(single)
         single.await_data()
-        overwrite(single, [single])
+        single_rate = overwrite(single, [single])
         run.stop(single, signal.SIGKILL)
     run.note("replicated server")
     found_replicated_server(run)
     leader = leader_of(run)
-    overwrite(leader, run.nodes)
+    run.note("share of the single rate", f"{overwrite(leader, run.nodes) / single_rate:.2f}")
+    time_failover(run, leader)
+
+
+def slow_followers(run):
+    """Overwrites while only the followers have few reads a second; then a failover."""
+    found_replicated_server(run)
+    leader = leader_of(run)
+    run.load(leader, "fill-strings")
+    await_health(run, leader)
+    for node in run.nodes:
+        if node is not leader:
+            node.limit_reads(run.options.iops)
+    run.load(leader, "set-uniform", run.options.seconds)
+    time_failover(run, leader)
+
+
+def time_failover(run, leader):
     is_ok = run.command_line(leader, "cluster", "status").wait() == 0
     run.stop(leader, signal.SIGKILL)
     killed = time.monotonic()
@@ -341,6 +360,7 @@ def parse_options():
         ("keys", many_keys, 1, 100_000_000, 32, 2048, 30, "each load after the fill"),
         ("endurance", endurance, 3, 3_000_000, 0, 256, 3600, "the mixed load"),
         ("slow-disks", slow_disks, 3, 800_000, 0, 128, 20, "the overwrites"),
+        ("slow-followers", slow_followers, 3, 800_000, 0, 128, 20, "the overwrites"),
         ("catch-up", catch_up, 3, 600_000, 0, 256, 30, "the follower's absence"),
         ("tiny-writes", tiny_writes, 3, 10_000, 10_000, 256, 10, "the pause in which logs are purged"),
     ]:
@@ -357,8 +377,8 @@ def parse_options():
         add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
         add("--dir", help="where the data goes, instead of the temporary directory")
         add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
-        if scenario is slow_disks:
-            add("--iops", type=int, default=500, help="reads a second of each server")
+        if scenario in (slow_disks, slow_followers):
+            add("--iops", type=int, default=500, help="reads a second of each slow server")
         if scenario is many_keys:
             add("--read-all", action="store_true", help="reads each key in the end, besides counting them")
         if scenario is tiny_writes:
