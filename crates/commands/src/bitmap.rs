@@ -135,7 +135,7 @@ const END: Argument = arg::block("end_index", &[arg::integer("end"), UNIT]).opti
 
 /// `SETBIT key offset value`
 fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let offset = bits::parse_offset(&args[2], longest(cx)).map_err(CommandError::because)?;
+    let offset = within_longest(cx, |longest| bits::parse_offset(&args[2], longest))?;
     let bit = bits::parse_bit(&args[3]).map_err(CommandError::because)?;
     let place = (offset / 8) as usize;
     let old = cx.string(&args[1]).change(|string| {
@@ -301,7 +301,18 @@ fn parse_steps(
     access: Access,
 ) -> Result<Vec<Step>, CommandError> {
     let words: Vec<&[u8]> = args.from(2).iter().collect();
-    bitfield::parse(&words, longest(cx), access).map_err(CommandError::because)
+    within_longest(cx, |longest| bitfield::parse(&words, longest, access))
+}
+
+/// Parses offsets for a value of the maximum length. Redis has no `max-value-length`.
+fn within_longest<T, E: std::fmt::Display>(
+    cx: &Context<'_, '_>,
+    parse: impl Fn(usize) -> Result<T, E>,
+) -> Result<T, CommandError> {
+    parse(longest(cx)).map_err(|error| match parse(cx.config().hot().max_argument_length()) {
+        Ok(_) => CommandError::because(error).into_limit(),
+        Err(error) => CommandError::because(error),
+    })
 }
 
 fn read_steps(

@@ -108,6 +108,12 @@ impl CommandError {
         CommandError::Limit(Cow::Borrowed(text))
     }
 
+    /// The same text as a [limit](CommandError::Limit) of this server.
+    #[must_use]
+    pub fn into_limit(self) -> CommandError {
+        CommandError::Limit(self.to_string().into())
+    }
+
     /// Whether it stops and undoes the whole script or transaction of its command. The errors that
     /// Redis has too undo nothing.
     pub fn undoes_unit(&self) -> bool {

@@ -118,10 +118,12 @@ impl Running<'_> {
 pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
     match error.into() {
         IndexerError::Store(error) => error.into(),
-        other => match other.to_string() {
-            text if text == NO_MEMORY_TEXT => CommandError::Limit(text.into()),
-            text => CommandError::new(text),
-        },
+        error @ (IndexerError::Building { .. }
+        | IndexerError::TooLarge { .. }
+        | IndexerError::Search(SearchError::Limit { .. } | SearchError::Host(_))) => {
+            CommandError::Limit(error.to_string().into())
+        }
+        IndexerError::Search(error) => CommandError::new(error.to_string()),
     }
 }
 

@@ -170,6 +170,12 @@ impl Interpreter {
         self.memory() > KEPT.min(self.limit / 2)
     }
 
+    /// Whether the last script has reached the limit of its memory, even if it has caught the error.
+    #[inline]
+    pub fn has_lacked_memory(&self) -> bool {
+        self.shared.memory.has_lacked()
+    }
+
     /// Compiles a script.
     ///
     /// # Errors

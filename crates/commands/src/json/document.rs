@@ -27,6 +27,11 @@ impl From<JsonError> for Failure {
         Failure(match error {
             JsonError::Document(text) => CommandError::new(text),
             JsonError::NotStatic => CommandError::new(format!("Err {error}")),
+            JsonError::LongPath
+            | JsonError::LargePattern
+            | JsonError::ManyMatches
+            | JsonError::ManySteps
+            | JsonError::LongText => CommandError::because(error).into_limit(),
             error => CommandError::because(error),
         })
     }
@@ -75,7 +80,10 @@ pub(super) fn path(argument: Option<&[u8]>, budget: &mut Budget<'_>) -> Result<P
 
 /// Parses an argument for which Redis' error has a code.
 pub(super) fn operand(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, Failure> {
-    aryavarth_json::parse_within(text, budget).map_err(|error| CommandError::because(error).into())
+    aryavarth_json::parse_within(text, budget).map_err(|error| match error {
+        JsonError::Document(text) => CommandError::because(text).into(),
+        error => error.into(),
+    })
 }
 
 pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {

@@ -79,8 +79,9 @@ fn decode(
             (most, needed) = ((cx.data().memory.for_input() as usize).max(most + 1), 0);
             continue;
         }
-        if decoded == Err(DumpError::Memory) {
-            return Err(CommandError::Limit(format!("ERR {}", DumpError::Memory).into()));
+        // The checksum is right, so the Redis that wrote the payload would read it.
+        if let Err(error @ (DumpError::Memory | DumpError::Format)) = &decoded {
+            return Err(CommandError::because(error).into_limit());
         }
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.data().store.clock());

@@ -7,8 +7,18 @@ use aryavarth_connections::session::Session;
 use aryavarth_data::error::CommandError;
 use aryavarth_resp::Args;
 
-/// Checks the permissions for a queued or waiting command, or for a command of a script. The user may have
-/// been changed or deleted since the request arrived.
+/// Checks a part of a unit against the permissions with which the unit was admitted. Another client that
+/// changes them must not stop it halfway.
+#[inline]
+pub(crate) fn check_as_admitted(
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<(), Denial> {
+    session.login.last_seen().permits(spec, &args, session.database)
+}
+
+/// Checks a command against the current permissions. The user may have been changed or deleted.
 pub(crate) fn check(
     acl: &AclStore,
     session: &mut Session,

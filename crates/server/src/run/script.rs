@@ -71,7 +71,8 @@ impl Program {
         let Program::Function(library, _) = self else { return Ok(()) };
         let load =
             |interpreter: &mut Interpreter| functions::load_again(interpreter, &library.library);
-        with_interpreter(config, load)?.map_err(CommandError::because)
+        // It was loaded before, so only a lack of memory or time can fail it.
+        with_interpreter(config, load)?.map_err(|why| CommandError::because(why).into_limit())
     }
 
     /// Runs it with the arguments of a request, of which the first `keys` are keys.
@@ -83,15 +84,22 @@ impl Program {
         reply: &mut Reply<'_>,
     ) -> Result<Result<(), RunError>, CommandError> {
         let words = args.from(BEFORE_KEYS).split_at(keys);
-        with_interpreter(config, |interpreter| match self {
-            Program::Script(script) => interpreter.eval(script, words, host, reply),
-            Program::Function(library, _) => {
-                // The interpreter may be a new one.
-                functions::load_again(interpreter, &library.library).map_err(|text| {
-                    let text = format!("ERR {text}");
-                    RunError::Raised { text, is_counted: false }
-                })?;
-                interpreter.call((&library.library, self.name()), words, host, reply)
+        with_interpreter(config, |interpreter| {
+            match self {
+                Program::Script(script) => interpreter.eval(script, words, host, reply)?,
+                Program::Function(library, _) => {
+                    // The interpreter may be a new one.
+                    functions::load_again(interpreter, &library.library).map_err(|text| {
+                        let text = format!("ERR {text}");
+                        RunError::Raised { text, is_counted: false }
+                    })?;
+                    interpreter.call((&library.library, self.name()), words, host, reply)?;
+                }
+            }
+            // A script that has caught the error has skipped a part of its work.
+            match interpreter.has_lacked_memory() {
+                true => Err(RunError::OutOfMemory(CAUGHT_LIMIT.to_owned())),
+                false => Ok(()),
             }
         })
     }
@@ -194,6 +202,7 @@ impl Invocation<'_> {
     }
 }
 
+const CAUGHT_LIMIT: &str = "ERR The script needs more memory than script-memory-limit allows";
 const NO_CLUSTER: CommandError =
     CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const MAY_WRITE: CommandError =

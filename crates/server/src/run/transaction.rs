@@ -216,6 +216,7 @@ fn run_each(
     }
     let mut allowance = transaction.has_script().then_some(Allowance::TRANSACTION);
     let first = reply.buffer().len();
+    let mut may_have_changed_users = false;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if let Some(allowance) = &mut allowance {
@@ -228,9 +229,16 @@ fn run_each(
         let entry = resolver(args).expect("only known commands are queued");
         let start = reply.buffer().len();
         let result = cx.time_part(entry.0, args, |cx| {
-            permit(cx, entry.0, args)?;
+            // The permissions may have changed since the command was queued.
+            let permitted = match may_have_changed_users {
+                _ if cx.session.sender.is_trusted() => Ok(()),
+                true => denial::check(&cx.server().acl, cx.session, entry.0, args),
+                false => denial::check_as_admitted(cx.session, entry.0, args),
+            };
+            permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
             cx.run_part(entry, args, reply)
         });
+        may_have_changed_users |= spec.flags.contains(Flags::ADMIN);
         let Err(error) = result else { continue };
         if is_ended_by(&error, transaction, cx.session) {
             return Err(error);
@@ -314,13 +322,15 @@ fn are_unchanged(
     !write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
-/// Checks permissions again: they may have changed since the command was queued.
-fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResult {
-    if cx.session.sender.is_trusted() {
-        return Ok(());
-    }
+/// Records that a queued command is no longer permitted, and returns its error.
+#[cold]
+fn deny(
+    cx: &mut ServerContext<'_, '_>,
+    spec: &Spec,
+    args: Args<'_>,
+    denial: Denial,
+) -> CommandError {
     let acl = &cx.server().acl;
-    let Err(denial) = denial::check(acl, cx.session, spec, args) else { return Ok(()) };
     if cx.turn.access.tally.is_new() {
         denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
     }
@@ -333,10 +343,10 @@ fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> Comman
             "no permission to access one of the channels used as arguments to the command"
         }
     };
-    Err(CommandError::new(format!(
+    CommandError::new(format!(
         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC \
          call. This command is no longer allowed for the following reason: {reason}"
-    )))
+    ))
 }
 
 pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {

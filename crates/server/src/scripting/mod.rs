@@ -100,8 +100,8 @@ pub(crate) fn is_long(script: &Script) -> bool {
     script.body().len() > COMPILED_ON_WORKER
 }
 
-const TOO_LONG: CommandError = CommandError::text("ERR A script has less than 16 MiB");
-const FULL: CommandError = CommandError::text(
+const TOO_LONG: CommandError = CommandError::limit("ERR A script has less than 16 MiB");
+const FULL: CommandError = CommandError::limit(
     "ERR The scripts of SCRIPT LOAD take a quarter of script-memory-limit; SCRIPT FLUSH removes them",
 );
 

@@ -14,7 +14,7 @@ use aryavarth_topology::ELEMENTS;
 
 use crate::run::ServerContext;
 
-const IN_SHARDED_TRANSACTION: CommandError = CommandError::text(
+const IN_SHARDED_TRANSACTION: CommandError = CommandError::limit(
     "ERR a search reads all shards, and a transaction or a script only one: send it by itself",
 );
 

@@ -170,3 +170,13 @@ fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
     operator.ask("SCRIPT KILL");
     eventually("the subscriptions end", || operator.ask("PUBSUB CHANNELS").elements().is_empty());
 }
+
+#[test]
+fn a_changed_user_does_not_cut_a_transaction_in_two() {
+    let (_service, mut user, mut operator) = start();
+    user.begin(&["INCR n", IDLE, "INCR n"]);
+    operator.await_script();
+    operator.ask("ACL SETUSER default -incr");
+    operator.ask("SCRIPT KILL");
+    assert_eq!(user.reply().elements()[2], Value::Integer(2));
+}

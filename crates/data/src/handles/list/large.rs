@@ -17,7 +17,7 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::{Elements, Root};
 
 const NO_POSITION: CommandError =
-    CommandError::text("ERR the list has no room at this end: copy it to another key with COPY");
+    CommandError::limit("ERR the list has no room at this end: copy it to another key with COPY");
 
 pub(crate) fn position_of(item: &Element) -> Result<u64, CommandError> {
     position(item.suffix()).ok_or(MALFORMED)

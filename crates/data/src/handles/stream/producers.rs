@@ -90,7 +90,8 @@ fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
     if length > LONGEST_MESSAGE && !cx.caller.sender.is_trusted() {
         return Err(CommandError::because(format!(
             "the producer ID and the idempotent ID have more than {LONGEST_MESSAGE} bytes"
-        )));
+        ))
+        .into_limit());
     }
     Ok(())
 }

@@ -170,7 +170,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(READ_ONLY);
         }
         if writes {
-            self.cx.server().check_writable(self.cx.session.sender)?;
+            self.check_writable()?;
         }
         if writes && !self.has_written {
             if self.cx.server().lacks_replicas() && !self.cx.session.sender.is_trusted() {
@@ -190,6 +190,15 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             self.charge_notes()?;
         }
         spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
+    }
+
+    /// The role of a Redis cannot change between two writes of a unit. Here that undoes the unit.
+    fn check_writable(&mut self) -> CommandResult {
+        self.cx.server().check_writable(self.cx.session.sender).map_err(|error| {
+            let has_own_batch =
+                !self.cx.turn.unit.is_on_worker() && self.cx.queue().gathered().0 > 0;
+            if self.has_written || has_own_batch { error.into_limit() } else { error }
+        })
     }
 
     /// Charges the notes of earlier writes. Each has a copy of its key, so the limit of a batch does not
@@ -213,7 +222,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
             return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
         }
-        let Err(denial) = denial::check(&server.acl, session, spec, args) else {
+        let Err(denial) = denial::check_as_admitted(session, spec, args) else {
             return Ok(());
         };
         let denied = denial.message(session.login.last_seen(), spec);
@@ -320,7 +329,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     fn may_run(&mut self, words: &OwnedRequest) -> Option<bool> {
         let args = words.args();
         let (spec, _) = (self.resolver)(args)?;
-        Some(denial::check(&self.cx.server().acl, self.cx.session, spec, args).is_ok())
+        Some(denial::check_as_admitted(self.cx.session, spec, args).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
