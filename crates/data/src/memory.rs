@@ -166,6 +166,13 @@ impl Charge<'_> {
         self.left += other.left;
     }
 
+    /// Gives back what was taken since [`taken`](Charge::taken) returned `kept`.
+    pub fn shrink_to(&mut self, kept: usize) {
+        let freed = self.taken.saturating_sub(kept);
+        self.budget.used.fetch_sub(freed, Ordering::Relaxed);
+        self.taken -= freed;
+    }
+
     /// Gives everything back.
     #[inline]
     pub fn end(&mut self) {

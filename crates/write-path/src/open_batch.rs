@@ -23,6 +23,7 @@ pub struct Savepoint {
     /// Number of operations before it.
     pub operations: usize,
     notes: usize,
+    described: usize,
     raised_watches: usize,
 }
 
@@ -188,6 +189,7 @@ impl State {
         Savepoint {
             operations: self.open.batch.len(),
             notes: self.open.notes.len(),
+            described: self.open.described,
             raised_watches: self.watches.raised(),
         }
     }
@@ -198,6 +200,7 @@ impl State {
         self.open.batch.truncate(savepoint.operations);
         self.open.fixed = self.open.fixed.min(savepoint.operations);
         self.open.notes.truncate(savepoint.notes);
+        self.open.described = savepoint.described;
         self.open.overlay.truncate(savepoint.operations);
         self.watches.roll_back(savepoint.raised_watches);
         self.elements.forget();

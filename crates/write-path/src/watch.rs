@@ -53,6 +53,8 @@ pub struct Watches {
 
 impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
+        // No unit runs now. Without this, writes that need no batch could fill the list.
+        self.keep_raised();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
             Some(flags) => _ = flags.insert(flag.clone()),

@@ -244,11 +244,16 @@ impl Turn<'_> {
             Some(error) => Err(error),
             None => cx.call(args, &mut reply),
         };
-        let (depends, after) = (cx.call.depends, cx.after);
+        let mut depends = cx.call.depends;
+        let after = cx.after;
         server.data.memory.hand_over(&reply);
         if reply.is_cut() {
+            result = Err(LONG_REPLY.into_limit());
+        }
+        if result.as_ref().is_err_and(CommandError::undoes_unit) {
             self.access.queue(queue_id).roll_back(savepoint);
-            result = Err(LONG_REPLY);
+            // The open batch may be empty now, and then it never completes.
+            depends = None;
         }
         if result.is_ok() && matches!(after, After::Keys(_)) {
             return Served::No;

@@ -15,7 +15,7 @@
 //!   connection or of the server stay, so a unit with such commands never runs again.
 //! - A command checks its limits before it writes. So only a script or a transaction needs
 //!   [`atomically`](ServerContext::atomically).
-//! - Statistics and logs show work while it is done, but [only once](aryavarth_data::handles::tally).
+//! - Statistics, logs and `keymiss` show work while it is done, but [only once](aryavarth_data::handles::tally).
 
 mod time;
 
@@ -177,6 +177,7 @@ impl ServerContext<'_, '_> {
         let savepoint = self.queue().savepoint();
         let replied = reply.buffer().len();
         let effects = self.turn.unit.effects.len();
+        let memory = self.turn.unit.memory.taken();
         let database = self.session.database;
         let depends = self.call.depends;
         // The commands must not replace earlier writes of the batch: that could not be undone.
@@ -189,6 +190,10 @@ impl ServerContext<'_, '_> {
             self.queue().roll_back(savepoint);
             reply.buffer().truncate(replied);
             self.turn.unit.effects.truncate(effects);
+            // A subscription stays, and so does its memory.
+            if self.session.receiver.is_none() {
+                self.turn.unit.memory.shrink_to(memory);
+            }
             self.session.select(database);
             self.call.depends = depends;
         }
