@@ -82,6 +82,23 @@ pub fn usage() -> Usage {
     }
 }
 
+/// The CPU time of this thread outside of the kernel, so without that of page faults and reads.
+#[cfg(target_os = "linux")]
+pub fn thread_user_time() -> Duration {
+    // SAFETY: the struct has only integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the pointer is valid for the write. With these arguments, the call cannot fail.
+    unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
+    Duration::new(usage.ru_utime.tv_sec as u64, usage.ru_utime.tv_usec as u32 * 1000)
+}
+
+/// All CPU time of this thread: only Linux reports its parts.
+#[cfg(not(target_os = "linux"))]
+pub fn thread_user_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Bytes of memory that the process can use for its own data, according to the hardware, the control
 /// group and `ulimit -v`. The latter also counts what stacks and the allocator reserve, so only half of it remains.
 pub fn usable_memory() -> u64 {

@@ -290,6 +290,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
                 Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
         }
         cx.time_part(spec, args, |cx| {
+            if !is_on_own_thread {
+                self.allowance.begin_at(cx.turn.began);
+            }
             // The script needs the whole reply, however long it is.
             let sender = cx.session.sender;
             if sender == Sender::Client {

@@ -3,7 +3,7 @@
 //! | place | clock | when the time is over |
 //! |---|---|---|
 //! | a worker | monotonic, because other clients wait | the unit runs again on its own thread |
-//! | its own thread | CPU time, so waits for the disk are free | writers get `-BUSY`; a transaction is undone |
+//! | its own thread | user CPU time, so reads from the disk are free | writers get `-BUSY`; a transaction is undone |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult, LOST, Needs};
 use aryavarth_data::handles::access::Source;
+use aryavarth_os::process::thread_user_time;
 
 use super::Unit;
 use crate::catalog::Catalog;
@@ -47,7 +48,7 @@ pub(super) struct OwnThread {
 impl OwnThread {
     pub fn begin() -> OwnThread {
         OwnThread {
-            before: clock::thread_cpu_time(),
+            before: thread_user_time(),
             used: Duration::ZERO,
             read_at: clock::monotonic(),
             is_busy: false,
@@ -60,13 +61,13 @@ impl OwnThread {
         let now = clock::monotonic();
         if now.saturating_sub(self.read_at) >= READING_INTERVAL {
             self.read_at = now;
-            self.used = clock::thread_cpu_time().saturating_sub(self.before);
+            self.used = thread_user_time().saturating_sub(self.before);
         }
         self.used
     }
 }
 
-/// The time of a script or a transaction. It begins with the first check, so a short script reads no clock.
+/// The time of a script or a transaction. It begins with the first command or check, which saves a clock read.
 pub(crate) struct Allowance {
     user: User,
     since: Option<Duration>,
@@ -84,6 +85,12 @@ impl Allowance {
     pub const SCRIPT_IN_TRANSACTION: Allowance =
         Allowance { user: User::ScriptInTransaction, since: None };
     pub const TRANSACTION: Allowance = Allowance { user: User::Transaction, since: None };
+
+    /// Called before each command on a worker, with the monotonic time.
+    #[inline]
+    pub fn begin_at(&mut self, now: Duration) {
+        self.since.get_or_insert(now);
+    }
 
     fn used_at(&mut self, now: Duration) -> Duration {
         now.saturating_sub(*self.since.get_or_insert(now))
