@@ -9,6 +9,7 @@ use super::{cluster, registry};
 use crate::command::Registered;
 
 /// The command of a request, or its subcommand.
+#[inline]
 pub(crate) fn resolve(
     name: &[u8],
     args: Args<'_>,
@@ -34,6 +35,7 @@ pub(crate) fn resolve(
 }
 
 /// The error for an unknown subcommand: that of Redis, or the reason if only Redis has it.
+#[cold]
 fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
     let shown = clipped(name);
@@ -45,6 +47,7 @@ fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
 }
 
 /// The error for an unknown command: that of Redis, or what this server lacks for it.
+#[cold]
 fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
     if let Some(kind) = absent::absent(name) {
         return CommandError::new(format!(

@@ -1,15 +1,25 @@
-//! What happens to a request, and in which order. [`Turn::pass_stages`] is this table as code.
+//! What happens to a request, and in which order. [`Turn::pass_stages`] is this list as code.
 //!
-//! | stage | decides | the request may wait for |
-//! |---|---|---|
-//! | [admit](super::admit) | may this client send it now? | the end of a pause, subscribers, the eviction |
-//! | [route](super::route) | does this node answer? Else `MOVED`, or it is forwarded | a leader |
-//! | [lock](super::lock) | may it use its keys now? | the disk, an index, a write lock, the log |
-//! | [run](super::execute) | does its [unit](crate::run::unit) commit, or is it undone? | what it [needs](aryavarth_data::error::Needs) |
-//! | [reply](super::reply) | when does the client get the reply? | its batch, a job, a write to its keys |
+//! A worker has parsed the request. It looks up the command, and checks the number of arguments. Then:
 //!
-//! A request that waits before the last stage has had no effect. It passes all stages again afterwards,
-//! so no decision is outdated. A new feature joins one stage, and does not change this file.
+//! 1. [**Admit**](super::admit): may this client send it now? Checks `CLIENT PAUSE`, the login, the
+//!    permissions, and whether the server is loading or read-only.
+//! 2. [**Route**](super::route): does this node answer? If not, the client gets `MOVED`, or the request
+//!    is forwarded. The node that answers completes the admission: it applies `maxmemory`, and after
+//!    `MULTI` it only queues the command.
+//! 3. [**Lock**](super::lock): may it use its keys now? Another thread fetches them if they are not in
+//!    memory. A write locks the queue of its shard, and waits if that is full or a job has its keys.
+//! 4. [**Run**](super::execute): the command, transaction or script runs as one [unit](crate::run::unit),
+//!    and adds its writes to the open batch of the queue. It is undone if it meets a limit of this server,
+//!    or [needs](aryavarth_data::error::Needs) to run again. Long work is undone, and becomes a job.
+//! 5. [**Reply**](super::reply): the unit commits, and clients that block on its keys are served. The
+//!    reply and the messages go out once the log has committed the batch, which the worker proposes at the
+//!    end of its round. A job starts here: it locks, runs and commits on another thread.
+//!
+//! Each of the first four stages may refuse the request, or make it [wait](Wait). It has had no effect
+//! then. After a wait it passes all stages again, so no decision is outdated.
+//!
+//! A new feature joins one stage, and does not change this file.
 
 use std::time::Duration;
 
@@ -23,65 +33,6 @@ use super::obstacle::Obstacle;
 use crate::command::Registered;
 use crate::command::lookup::resolve;
 use crate::run::Turn;
-
-/// How a connection continues after a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
-    /// With the next request.
-    Next,
-    /// With the same request, after a wait.
-    Retry(Wait),
-    /// With the next request, after a wait.
-    Blocked(Wait),
-}
-
-/// What a connection waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// The end of its job.
-    Job,
-    /// The records that its request has missed. The caller [takes](Turn::take_misses) and fetches them.
-    Disk,
-    /// This moment of the monotonic clock.
-    Until(Duration),
-    /// The end of an obstacle, which wakes the worker.
-    Obstacle(Obstacle),
-    /// The end of `CLIENT PAUSE`: this moment, or earlier.
-    Pause(Duration),
-    /// A write to one of its keys, until this moment of the monotonic clock.
-    Keys(Option<Duration>),
-    /// The leader of its keys' shard, where the command may wait for a write.
-    Leader,
-    /// The end of the tunnel through which the leader serves the connection from now on.
-    Tunnel,
-}
-
-/// Why a request does not reach the next stage.
-pub(super) enum Halt {
-    /// It waits, or the stage has answered or forwarded it.
-    Flow(Flow),
-    /// In a box, so that the result of a stage stays small.
-    Refused(Box<CommandError>),
-}
-
-impl From<Wait> for Halt {
-    fn from(wait: Wait) -> Halt {
-        Halt::Flow(Flow::Retry(wait))
-    }
-}
-
-impl From<Obstacle> for Halt {
-    fn from(obstacle: Obstacle) -> Halt {
-        Wait::Obstacle(obstacle).into()
-    }
-}
-
-impl From<CommandError> for Halt {
-    #[inline(always)]
-    fn from(error: CommandError) -> Halt {
-        Halt::Refused(Box::new(error))
-    }
-}
 
 impl Turn<'_> {
     /// Evaluates a request and writes its reply.
@@ -139,5 +90,64 @@ impl Turn<'_> {
         let place = self.lock(session, spec, args, needed)?;
         let ran = self.run(session, output, spec, args, place)?;
         Ok(self.reply(session, output, spec, args, ran))
+    }
+}
+
+/// How a connection continues after a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    /// With the next request.
+    Next,
+    /// With the same request, after a wait.
+    Retry(Wait),
+    /// With the next request, after a wait.
+    Blocked(Wait),
+}
+
+/// What a connection waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// The end of its job.
+    Job,
+    /// The records that its request has missed. The caller [takes](Turn::take_misses) and fetches them.
+    Disk,
+    /// This moment of the monotonic clock.
+    Until(Duration),
+    /// The end of an obstacle, which wakes the worker.
+    Obstacle(Obstacle),
+    /// The end of `CLIENT PAUSE`: this moment, or earlier.
+    Pause(Duration),
+    /// A write to one of its keys, until this moment of the monotonic clock.
+    Keys(Option<Duration>),
+    /// The leader of its keys' shard, where the command may wait for a write.
+    Leader,
+    /// The end of the tunnel through which the leader serves the connection from now on.
+    Tunnel,
+}
+
+/// Why a request does not reach the next stage.
+pub(super) enum Halt {
+    /// It waits, or the stage has answered or forwarded it.
+    Flow(Flow),
+    /// In a box, so that the result of a stage stays small.
+    Refused(Box<CommandError>),
+}
+
+impl From<Wait> for Halt {
+    fn from(wait: Wait) -> Halt {
+        Halt::Flow(Flow::Retry(wait))
+    }
+}
+
+impl From<Obstacle> for Halt {
+    fn from(obstacle: Obstacle) -> Halt {
+        Wait::Obstacle(obstacle).into()
+    }
+}
+
+impl From<CommandError> for Halt {
+    #[inline(always)]
+    fn from(error: CommandError) -> Halt {
+        Halt::Refused(Box::new(error))
     }
 }

@@ -29,7 +29,21 @@ impl Turn<'_> {
     }
 
     /// Whether the client may run the command.
+    #[inline(always)]
     pub(super) fn permit(
+        &self,
+        session: &mut Session,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> CommandResult {
+        let may_run_anything = session.sender == Sender::Client
+            && session.login_state == LoginState::Done
+            && session.transaction.is_none()
+            && session.login.user(&self.server.acl).is_some_and(|user| user.is_unrestricted());
+        if may_run_anything { Ok(()) } else { self.check_permission(session, spec, args) }
+    }
+
+    fn check_permission(
         &self,
         session: &mut Session,
         spec: &Spec,

@@ -40,7 +40,7 @@ struct Cached {
 
 #[derive(Debug, Default)]
 pub struct ScriptCache {
-    by_sha: HashMap<String, Cached>,
+    by_sha: HashMap<Box<[u8]>, Cached>,
     /// The hashes of evaluated scripts, oldest first, and possibly those of scripts that were loaded
     /// since.
     evaluated: VecDeque<String>,
@@ -54,8 +54,8 @@ fn memory(script: &Script) -> usize {
 
 impl ScriptCache {
     /// The script with this hash.
-    pub fn find(&self, sha: &str) -> Option<&Arc<Script>> {
-        let found = self.by_sha.get(sha)?;
+    pub fn find(&self, sha: impl AsRef<[u8]>) -> Option<&Arc<Script>> {
+        let found = self.by_sha.get(sha.as_ref())?;
         found.is_used.store(true, Ordering::Relaxed);
         Some(&found.script)
     }
@@ -63,7 +63,7 @@ impl ScriptCache {
     /// Whether a script is known, and stays at least as long as `reason` demands.
     pub fn keeps(&self, sha: &str, reason: Reason) -> bool {
         let is_enough = |it: &Cached| reason == Reason::Evaluated || it.reason == Reason::Loaded;
-        self.by_sha.get(sha).is_some_and(is_enough)
+        self.by_sha.get(sha.as_bytes()).is_some_and(is_enough)
     }
 
     /// Adds a script. `limit` is `script-memory-limit`.
@@ -86,7 +86,7 @@ impl ScriptCache {
         }
         let is_used = AtomicBool::new(false);
         let cached = Cached { script: Arc::clone(script), reason, is_used };
-        if self.by_sha.insert(sha.to_owned(), cached).is_some() {
+        if self.by_sha.insert(sha.as_bytes().into(), cached).is_some() {
             // It was evaluated before it was loaded.
             self.evaluated_bytes -= bytes;
         }
@@ -105,13 +105,13 @@ impl ScriptCache {
     /// Removes the oldest evaluated script, or makes it the newest one if it was used.
     fn remove_oldest(&mut self) {
         let Some(sha) = self.evaluated.pop_front() else { return };
-        match self.by_sha.get(&sha).filter(|it| it.reason == Reason::Evaluated) {
+        match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == Reason::Evaluated) {
             Some(cached) if cached.is_used.swap(false, Ordering::Relaxed) => {
                 self.evaluated.push_back(sha);
             }
             Some(cached) => {
                 self.evaluated_bytes -= memory(&cached.script);
-                self.by_sha.remove(&sha);
+                self.by_sha.remove(sha.as_bytes());
             }
             None => {}
         }

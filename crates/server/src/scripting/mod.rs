@@ -46,9 +46,10 @@ pub struct Scripting {
 impl Scripting {
     /// The script with this hash, in any case.
     pub fn find(&self, sha: &[u8]) -> Option<Arc<Script>> {
-        let mut digits: [u8; 40] = sha.try_into().ok()?;
-        digits.make_ascii_lowercase();
-        self.scripts.read().find(std::str::from_utf8(&digits).ok()?).cloned()
+        let digits: &[u8; 40] = sha.try_into().ok()?;
+        let cache = self.scripts.read();
+        // Nearly all clients send lower case.
+        cache.find(digits).or_else(|| cache.find(digits.to_ascii_lowercase())).cloned()
     }
 
     /// Adds a script, unless it is known.
