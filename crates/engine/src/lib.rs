@@ -124,6 +124,7 @@ mod for_servers {
         ResetWrites, check_effects,
     };
     pub use crate::store::corrupt_keys::{Diagnosis, HiddenKey, KeyClues};
+    pub use crate::store::flipped_bit::FlippedBit;
     pub use crate::store::for_servers::{MARKS, Space};
     pub use crate::store::inspect::{BatchPlace, LogOperation, LogRecord, read_log};
     pub use crate::store::log_walk::{CurrentRecord, LogPosition, Visited, WalkStep};
@@ -131,7 +132,7 @@ mod for_servers {
     pub use crate::store::ordered::{End as RangeEnd, OrderedView};
     pub use crate::store::quarantine::Quarantined;
     pub use crate::store::scan::{ScanPosition, Scanned};
-    pub use crate::store::scrub::{Condition, CorruptContent, CorruptPlace, Repaired, Scrub};
+    pub use crate::store::scrub::{CorruptContent, CorruptPlace, Repaired, Scrub};
     pub use crate::store::shard_scan::{ScanStatus, ShardScan};
     pub use crate::store::snapshot::scan::SnapshotScan;
     pub use crate::store::two_step::Appended;

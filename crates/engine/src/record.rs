@@ -28,6 +28,8 @@
 //! - The records of a batch are adjacent in one segment. All but the last have flag MORE.
 
 pub(crate) mod checksum;
+#[cfg(feature = "server")]
+pub(crate) mod correction;
 mod plain;
 mod stored;
 

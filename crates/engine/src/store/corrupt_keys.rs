@@ -21,12 +21,15 @@ use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segment;
 use crate::ordered::View;
 use crate::reclaim::{Guard, pin};
+use crate::record::correction::correct;
 use crate::record::{HEADER_LENGTH, Header, Malformed};
 use crate::store::KvStore;
 use crate::store::contents::Contents;
 
 /// Longer keys are not guessed from the remains of their records.
 const MAX_GUESSED: usize = 256;
+/// Longer records are not searched for a flipped bit.
+const MAX_CORRECTED: u64 = 32 << 10;
 
 type KeyBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
@@ -112,6 +115,14 @@ impl HiddenKey {
         let header = Header::decode(&file.read_copy(self.offset, HEADER_LENGTH).ok()?).ok()?;
         let key = header.key_range();
         file.read_copy(self.offset + key.start as u64, key.len()).ok()
+    }
+
+    /// The key according to the checksum, if one bit of the record is flipped.
+    pub fn corrected(&self) -> Option<Vec<u8>> {
+        let length = self.segment.end().saturating_sub(self.offset).min(MAX_CORRECTED);
+        let mut bytes = self.segment.file().read_copy(self.offset, length as usize).ok()?;
+        let (header, _) = correct(&mut bytes, self.segment.salt, self.offset)?;
+        Some(bytes[header.key_range()].to_vec())
     }
 
     /// The apparent key, and what the key may be if one of its bits or the header is corrupt.

@@ -23,7 +23,7 @@ use crate::recovery::{self, RecoveryReport};
 use crate::store::batch::WriteBatch;
 use crate::store::quarantine::Quarantined;
 use crate::store::reader::EntryRef;
-use crate::store::scrub::{self, Condition, CorruptPlace, Repaired, Scrub};
+use crate::store::scrub::{self, CorruptPlace, Repaired, Scrub};
 use crate::store::shard_scan::{ScanStatus, ShardScan};
 use crate::store::two_step::Appended;
 use crate::store::{Keyspace, KvStore};
@@ -431,13 +431,5 @@ impl Keyspace {
             mark
         });
         found.get()
-    }
-
-    /// Checks the record of `key`.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::Io`].
-    pub fn condition(&self, key: impl AsRef<[u8]>) -> Result<Condition> {
-        Condition::of(self.contents(), &self.state, key.as_ref())
     }
 }

@@ -18,6 +18,8 @@ pub mod corrupt_keys;
 pub mod deadline;
 pub mod export;
 #[cfg(feature = "server")]
+pub mod flipped_bit;
+#[cfg(feature = "server")]
 pub mod for_servers;
 pub mod group_commit;
 mod index_room;

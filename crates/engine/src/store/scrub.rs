@@ -17,7 +17,6 @@ use std::sync::atomic::Ordering;
 use crate::disk::Access;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, SegmentId};
-use crate::keyspaces::KeyspaceState;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::{HEADER_LENGTH, check_header, encode_header};
@@ -66,45 +65,6 @@ pub enum Repaired {
     Yes,
     /// The given value was not the original one, or the header of the record is corrupt as well.
     No,
-}
-
-/// The state of a key's record.
-#[derive(Clone, Debug)]
-pub enum Condition {
-    /// The record is intact, or the key has none.
-    Intact,
-    /// The record is corrupt, but belongs to this key. Writing the key replaces it.
-    Replaceable(Error),
-    /// The record is so corrupt that it may belong to another key. The key cannot be written
-    /// either.
-    Unreadable(Error),
-}
-
-impl Condition {
-    pub(super) fn of(
-        contents: &Contents,
-        keyspace: &KeyspaceState,
-        key: &[u8],
-    ) -> Result<Condition> {
-        let corruption = match contents.read(keyspace, key, |_| ()) {
-            Ok(_) => return Ok(Condition::Intact),
-            Err(error @ Error::Corrupt { .. }) => error,
-            Err(error) => return Err(error),
-        };
-        let guard = pin();
-        let found = keyspace.index.find(&guard, contents.hash(key), key, |location| {
-            Ok::<_, Error>(contents.match_key(location, key, &guard)?.is_some())
-        });
-        Ok(match found {
-            Ok(Some(_)) => Condition::Replaceable(corruption),
-            // The record was just replaced.
-            Ok(None) => Condition::Intact,
-            Err(_) => {
-                contents.hides_keys.store(true, Ordering::Release);
-                Condition::Unreadable(corruption)
-            }
-        })
-    }
 }
 
 impl CorruptContent {
@@ -367,11 +327,11 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert!(matches!(found[0].error, Error::Corrupt { .. }));
         assert_eq!(found[0].content, CorruptContent::Key(b"key 30".to_vec()));
-        assert!(matches!(store.condition("key 30").unwrap(), Condition::Replaceable(_)));
-        assert!(matches!(store.condition("key 31").unwrap(), Condition::Intact));
+        assert!(store.get("key 30").unwrap_err().is_corruption());
+        assert!(store.get("key 31").is_ok());
         store.set("key 30", "again").unwrap();
         assert_eq!(scrub(&store)[0].content, CorruptContent::Unused);
-        assert!(matches!(store.condition("key 30").unwrap(), Condition::Intact));
+        assert!(store.get("key 30").is_ok());
     }
 
     #[test]
@@ -384,7 +344,7 @@ mod tests {
         }
         for (key, value) in [("key 3", "value <3>"), ("key 399", "value <399>")] {
             corrupt(&disk, value.as_bytes());
-            let Condition::Replaceable(error) = store.condition(key).unwrap() else { panic!() };
+            let error = store.get(key).unwrap_err();
             let (key, value) = (key.as_bytes(), value.as_bytes());
             assert_eq!(store.repair_record(&error, key, b"value <?>").unwrap(), Repaired::No);
             assert_eq!(store.repair_record(&error, key, b"longer value").unwrap(), Repaired::No);
@@ -430,7 +390,7 @@ mod tests {
         let found = scrub(&store);
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].content, CorruptContent::UnknownKey);
-        assert!(matches!(store.condition("second").unwrap(), Condition::Unreadable(_)));
-        assert!(matches!(store.condition("third").unwrap(), Condition::Intact));
+        assert!(store.get("second").unwrap_err().is_corruption());
+        assert!(store.get("third").is_ok());
     }
 }

@@ -2,7 +2,7 @@
 
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{
-    Compression, Condition, CorruptContent, Error, KvStore, Repaired, ScanStatus, verify_directory,
+    Compression, CorruptContent, Error, KvStore, Repaired, ScanStatus, verify_directory,
 };
 
 use super::{KEYS, check, compressed, has_compression_flag, key, open, options, segments, value};
@@ -110,7 +110,7 @@ fn a_corrupt_compressed_value_is_detected_and_repaired_in_place() {
     disk.flip_bit(path, (place + key.len() + 9) as u64, 0);
     let store = open(&disk, Compression::Always);
     assert_eq!(scrub(&store), [CorruptContent::Key(key.clone().into_bytes())]);
-    let Condition::Replaceable(error) = store.condition(&key).unwrap() else { panic!() };
+    let error = store.get(&key).unwrap_err();
     assert_eq!(store.repair_record(&error, key.as_bytes(), &value(78)).unwrap(), Repaired::No);
     assert_eq!(store.repair_record(&error, key.as_bytes(), &value(77)).unwrap(), Repaired::Yes);
     check(&store);

@@ -1,0 +1,109 @@
+//! Corrects a flipped bit that keeps a store from opening.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::disk::{Access, Disk, DiskLock};
+use crate::error::{Error, Result};
+use crate::ids::SegmentId;
+use crate::manifest::Manifest;
+use crate::options::{Create, Options};
+use crate::record::correction::correct;
+use crate::record::{Kind, Salt};
+use crate::recovery;
+
+/// Longer records are not corrected: the chance of a wrong correction grows with the length.
+const MAX_LENGTH: u64 = 1 << 20;
+
+/// The one bit by which a corrupt record differs from a valid one. The store is locked meanwhile.
+///
+/// In rare cases the valid record is not the original one. So compare it with another copy.
+#[derive(Debug)]
+pub struct FlippedBit {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    file_length: u64,
+    offset: u64,
+    right_byte: u8,
+    key: Option<Vec<u8>>,
+    _lock: Box<dyn DiskLock>,
+}
+
+impl FlippedBit {
+    /// Examines the place that the opening of the store in `directory` has reported.
+    pub fn find(directory: &Path, options: &Options, corruption: &Error) -> Option<FlippedBit> {
+        let Error::Corrupt { path, offset, .. } = corruption else { return None };
+        let (names, lock) =
+            recovery::lock(&options.clone().create(Create::Never), directory).ok()?;
+        let disk = Arc::clone(&options.disk);
+        let segment = SegmentId(names.number(path.file_name()?.to_str()?)?);
+        let salt = Salt::new(Manifest::load(&*disk, &names).ok()??.store, segment);
+        let file = disk.open(path, Access::ReadOnly).ok()?;
+        let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);
+        let mut bytes = file.read_copy(*offset, length as usize).ok()?;
+        let (header, position) = correct(&mut bytes, salt, *offset)?;
+        let has_key = header.kind().gives_value() || header.kind() == Kind::Remove;
+        Some(FlippedBit {
+            disk,
+            path: path.clone(),
+            file_length: file.length(),
+            offset: offset + position as u64,
+            right_byte: bytes[position],
+            key: has_key.then(|| bytes[header.key_range()].to_vec()),
+            _lock: lock,
+        })
+    }
+
+    /// The key that the corrected record sets or removes.
+    pub fn key(&self) -> Option<&[u8]> {
+        self.key.as_deref()
+    }
+
+    /// Flips the bit back. Durable on return.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn correct(self) -> Result<()> {
+        let failed = |error| Error::io("write", &self.path, error);
+        let access = Access::ReadWrite { capacity: self.file_length };
+        let file = self.disk.open(&self.path, access).map_err(failed)?;
+        file.write_at(self.offset, &[self.right_byte]).and_then(|()| file.sync()).map_err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::log::segment::HEADER_LENGTH;
+    use crate::options::Maintenance;
+    use crate::record::encoded_length;
+    use crate::store::KvStore;
+
+    #[test]
+    fn any_one_bit_of_a_record_is_corrected_but_not_two() {
+        let disk = SimDisk::new();
+        let options = Options::tiny().maintenance(Maintenance::Manual).disk(Arc::new(disk.clone()));
+        let store = KvStore::open_with("/store", options.clone()).unwrap();
+        store.set("key", "value").unwrap();
+        let path = store.contents().segments.all()[0].path.clone();
+        store.close().unwrap();
+        let original = disk.contents(&path);
+        let flip = |bit: u64| disk.flip_bit(&path, HEADER_LENGTH + bit / 8, (bit % 8) as u8);
+        let find = || {
+            let error = KvStore::open_with("/store", options.clone()).err().unwrap();
+            FlippedBit::find(Path::new("/store"), &options, &error)
+        };
+        let bits = 8 * encoded_length(3, 5, None);
+        for bit in 0..bits {
+            flip(bit);
+            flip((bit + 9) % bits);
+            assert!(find().is_none(), "{bit}");
+            flip((bit + 9) % bits);
+            let found = find().unwrap();
+            assert_eq!(found.key(), Some(&b"key"[..]));
+            found.correct().unwrap();
+            assert_eq!(disk.contents(&path), original, "{bit}");
+        }
+    }
+}
