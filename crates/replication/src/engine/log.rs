@@ -1,6 +1,7 @@
 //! The log of one shard, on the engine.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::{ReplicatedLog, Result, WriteBatch};
 
@@ -14,6 +15,8 @@ use crate::store::NodeStore;
 pub(super) struct EngineLog {
     pub store: EngineStore,
     pub log: ReplicatedLog,
+    /// Whether the last attempt to apply entries has failed.
+    pub is_stuck: AtomicBool,
 }
 
 impl EntryLog for EngineLog {
@@ -63,9 +66,9 @@ impl EntryLog for EngineLog {
     }
 
     fn apply(&self, up_to: EntryIndex) -> Result<()> {
-        let knew = self.hides_keys();
         let applied = self.log.apply(up_to);
-        if applied.is_err() && !knew && self.hides_keys() {
+        let was_stuck = self.is_stuck.swap(applied.is_err(), Ordering::Relaxed);
+        if applied.is_err() && !was_stuck && self.hides_keys() {
             self.store.raise_alarm();
         }
         applied?;

@@ -288,7 +288,7 @@ impl EngineStore {
 impl NodeStore for EngineStore {
     fn log(&self, shard: ShardId) -> Result<Arc<dyn EntryLog>> {
         let log = self.store.create_replica(shard)?;
-        Ok(Arc::new(EngineLog { store: self.clone(), log }))
+        Ok(Arc::new(EngineLog { store: self.clone(), log, is_stuck: false.into() }))
     }
 
     fn shards(&self) -> Vec<ShardId> {
