@@ -17,7 +17,7 @@ use std::sync::Arc;
 use aryavarth::KvStore;
 use aryavarth_replication::{Owner, Sections, split};
 use aryavarth_topology::reserved::{changes_head, shard_of_changes};
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot, Topology};
 
 pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
 
@@ -38,6 +38,15 @@ pub fn clock_key(shard: ShardId) -> Vec<u8> {
 /// The group that a key belongs to: by its slot, unless the key is reserved.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::of(key)) }
+}
+
+/// As [`group_of`], before the node runs.
+pub(crate) fn group_in(topology: &Topology, key: &[u8]) -> ShardId {
+    if is_reserved(key) {
+        group_of_reserved(key)
+    } else {
+        topology.shards().shard_of(Slot::of(key))
+    }
 }
 
 fn group_of_reserved(key: &[u8]) -> ShardId {

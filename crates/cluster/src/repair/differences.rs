@@ -13,6 +13,8 @@ use aryavarth_topology::{NodeId, ShardCount, ShardId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
 use crate::member::Member;
 use crate::node::NodeContext;
 use crate::tasks::{blocking, spawn};
@@ -23,7 +25,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Difference {
-    /// A record of this node's replica differed from that of a majority.
+    /// A record of this node's replica differed from that of a majority, or was corrected at a start.
     Odd,
     /// The replicas differ in a record, and no majority has the same.
     Disputed,
@@ -41,10 +43,7 @@ pub(crate) struct Differences {
 
 impl Differences {
     pub(crate) fn read(context: &NodeContext, node: NodeId) -> Differences {
-        let bytes = context.options.data_dir.read(FILE).ok().flatten().unwrap_or_default();
-        let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
-        // The node may have replaced the one that wrote the file.
-        let (_, shards) = saved.filter(|(writer, _)| *writer == node.0).unwrap_or_default();
+        let shards = load(&context.options.data_dir, node);
         let differences = Differences {
             context: context.clone(),
             node,
@@ -81,11 +80,32 @@ impl Differences {
 
     fn save(&self) {
         let _saving = self.saving.lock();
-        let bytes = serde_json::to_vec(&(self.node.0, self.all())).unwrap_or_default();
-        if let Err(error) = self.context.options.data_dir.replace(FILE, &bytes) {
+        if let Err(error) = save(&self.context.options.data_dir, self.node, &self.all()) {
             tracing::warn!(%error, "{FILE} cannot be written");
         }
     }
+}
+
+fn load(data_dir: &DataDir, node: NodeId) -> ByShard {
+    let bytes = data_dir.read(FILE).ok().flatten().unwrap_or_default();
+    let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
+    // The node may have replaced the one that wrote the file.
+    saved.filter(|(writer, _)| *writer == node.0).unwrap_or_default().1
+}
+
+fn save(data_dir: &DataDir, node: NodeId, shards: &ByShard) -> Result<(), NodeError> {
+    data_dir.replace(FILE, &serde_json::to_vec(&(node.0, shards)).unwrap_or_default())
+}
+
+/// For a node that has not started yet.
+pub(super) fn save_as_odd(
+    data_dir: &DataDir,
+    node: NodeId,
+    shard: ShardId,
+) -> Result<(), NodeError> {
+    let mut shards = load(data_dir, node);
+    shards.insert(shard.0, Difference::Odd);
+    save(data_dir, node, &shards)
 }
 
 /// Changes and saves the state of a shard. Returns whether it has changed.

@@ -67,9 +67,13 @@ pub(super) async fn identify(
         Survey::begin(member, peers, |session| Request::Search { session, clues, applied }).await;
     let found = survey.pass(Pass::All).await;
     spawn(survey.end());
+    // A replica that is behind this one has not searched.
+    let is_searched =
+        |shard: ShardId| found.iter().any(|(it, _)| it.applied.contains_key(&shard.0));
+    let are_all_searched = groups.iter().all(|group| is_searched(group.shard()));
     let searched = match found.len() {
         0 => Searched::NoNode,
-        answers if answers == asked => Searched::AllNodes,
+        answers if answers == asked && are_all_searched => Searched::AllNodes,
         _ => Searched::SomeNodes,
     };
     Ok((
@@ -78,8 +82,9 @@ pub(super) async fn identify(
     ))
 }
 
-/// Tries the keys whose hashes are known against the remains of their records, and the own logs.
+/// Tries the checksums. For keys whose hashes are known, also the remains of the records and the logs.
 fn identify_alone(store: &KvStore, diagnoses: Vec<Diagnosis>) -> Vec<Diagnosis> {
+    let diagnoses = resolve(diagnoses, |hidden| store.identify(hidden, &[&hidden.corrected()?]));
     let diagnoses = resolve(diagnoses, |hidden| {
         let guesses = hidden.is_hashed().then(|| hidden.guesses())?;
         store.identify(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))

@@ -21,6 +21,7 @@
 //! | `messages.rs`, `sessions.rs`, `survey.rs` | requests to other replicas; passes over their records, on each side |
 //! | `quarantine.rs` | corrupt places that the next start must not read |
 //! | `replacement_request.rs` | a running node with corrupt keys asks to be replaced |
+//! | `opening.rs` | corrects flipped bits that keep the store from opening |
 //! | `replacement.rs` | at its start, a corrupt node becomes a new, empty one |
 //! | `rollback.rs` | detects a disk that was rolled back to an older state |
 //!
@@ -32,6 +33,7 @@ pub(crate) mod differences;
 mod digest;
 mod hidden_keys;
 pub(crate) mod messages;
+mod opening;
 pub(crate) mod quarantine;
 pub(crate) mod repairer;
 pub(crate) mod replacement;
@@ -54,6 +56,8 @@ use tokio::sync::Notify;
 pub(crate) struct Repairs {
     noted: Notify,
     wanted: Notify,
+    /// Notified when corrupt records were written again.
+    rewritten: Notify,
     /// Notified when corruption hides keys: it is unknown which ones.
     pub(crate) hidden: Notify,
     /// Places that the next start must not read.
@@ -83,6 +87,13 @@ impl Repairs {
     /// Starts to repair the corrupt records that the store has noted.
     pub(crate) fn repair_now(&self) {
         self.noted.notify_one();
+    }
+
+    /// Starts a repair, and waits until one has written records again.
+    pub(crate) async fn await_rewrite(&self) {
+        let rewritten = self.rewritten.notified();
+        self.repair_now();
+        rewritten.await;
     }
 
     /// Starts a scrub of everything now.

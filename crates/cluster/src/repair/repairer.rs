@@ -108,6 +108,7 @@ impl Repairer {
             }
         }
         if !by_shard.is_empty() {
+            self.member.corruption.repairs.rewritten.notify_waiters();
             diagnoses = self.examine().await?;
         }
         self.finish(&diagnoses).await.and(outcome)

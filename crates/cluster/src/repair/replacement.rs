@@ -33,7 +33,7 @@ use crate::membership::admission::only_replica;
 use crate::membership::identity_file::{FILE, IdentityFile, Phase, StoreContent};
 use crate::membership::{joining, saved_topology};
 use crate::peers::messages::ReplacedNode;
-use crate::repair::rollback;
+use crate::repair::{opening, rollback};
 use crate::upgrade::version_file;
 
 /// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
@@ -61,14 +61,7 @@ pub async fn open_or_replace(
         Some(_) => return Err(NodeError::awaits_replacement(data_dir)),
         None => {}
     }
-    let opened = match KvStore::open_with(data_dir.directory(), store.clone()) {
-        // A device may fail once. What it cannot read twice is lost.
-        Err(error) if error.is_unreadable() => {
-            KvStore::open_with(data_dir.directory(), store.clone())
-        }
-        opened => opened,
-    };
-    match opened {
+    match opening::open(data_dir, &store) {
         Err(corruption)
             if (corruption.is_corruption() || corruption.is_unreadable()) && replaces =>
         {

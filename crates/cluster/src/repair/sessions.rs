@@ -15,6 +15,7 @@ use aryavarth::{
 use aryavarth_replication::{Group, Mark, ShardData, Timeout};
 use aryavarth_topology::ShardId;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -30,6 +31,8 @@ use crate::{Slots, reserved};
 const MAX_SESSIONS: usize = 16;
 /// A replica that is further behind takes no part.
 const BEGIN_TIMEOUT: Timeout = Timeout::from_secs(10);
+/// How long a search waits for the entries that the other node has applied.
+const CATCH_UP_TIMEOUT: Timeout = Timeout::from_secs(2);
 /// Longer than the requests that the other node makes between two steps.
 const IDLE_TIMEOUT: Timeout = Timeout::from_secs(45);
 /// Bytes read in one step.
@@ -145,6 +148,13 @@ pub(super) fn begin_search(
     clues: KeyClues,
     mut applied: BTreeMap<u16, u64>,
 ) -> Result<(), NodeError> {
+    let within = member.timing().of(CATCH_UP_TIMEOUT);
+    let catch_up = |(shard, index): (&u16, &u64)| {
+        let group = member.node.group(ShardId(*shard)).ok().filter(|it| !it.is_blocked())?;
+        let index = EntryIndex(*index);
+        Some(async move { group.wait_applied(index, within).await.is_ok() })
+    };
+    let caught_up = join_all(applied.iter().filter_map(catch_up));
     let own = Arc::clone(member);
     let search = move || -> Result<Session, NodeError> {
         applied.retain(|shard, index| {
@@ -155,7 +165,11 @@ pub(super) fn begin_search(
         let scope = Scope::Search { clues, slots: Arc::clone(own.context.shards.slots()) };
         Ok(Session { snapshot: own.context.store.snapshot()?, scope, applied, running: None })
     };
-    begin(member, id, async move { blocking("begin a search", search).await? })
+    begin(member, id, async move {
+        // Under load, a follower is nearly always behind its leader.
+        caught_up.await;
+        blocking("begin a search", search).await?
+    })
 }
 
 /// Starts the task that creates a session, and ends it when it is idle.

@@ -27,9 +27,10 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) async fn begin(
         member: &Arc<Member>,
-        nodes: BTreeSet<NodeId>,
+        mut nodes: BTreeSet<NodeId>,
         request: impl FnOnce(SessionId) -> Request,
     ) -> Survey {
+        nodes.retain(|node| *node == member.id() || member.known().is_reachable(*node));
         let id = SessionId(member.context.options.data_dir.draw());
         let mut survey =
             Survey { member: Arc::clone(member), id, asked: nodes.clone(), answering: nodes };
