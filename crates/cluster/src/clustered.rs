@@ -1,6 +1,7 @@
 //! The node as the server around it sees it.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::{NodeId, Reachability, ShardId};
@@ -121,6 +122,17 @@ impl Clustered {
                 None => false,
             }
         })
+    }
+
+    /// Ends when corrupt records were written again, or after `limit`. `None` without other nodes.
+    pub fn next_repair(&self, limit: Duration) -> Option<Later<()>> {
+        self.views.newest().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
+        let repairs = Arc::clone(&self.member()?.corruption.repairs);
+        // A task, so that any thread can wait for it.
+        let task = crate::tasks::begin(&self.runtime, async move {
+            let _ = tokio::time::timeout(limit, repairs.await_rewrite()).await;
+        });
+        Some(Box::pin(async move { drop(task.await) }))
     }
 
     /// Reports the error of a read, so that a corrupt record is repaired at once.

@@ -44,6 +44,8 @@ pub struct Waiting {
     pub watched: usize,
     /// How often records were fetched from the disk for it.
     pub fetches: u8,
+    /// How often it has waited for the repair of a corrupt record.
+    repairs: u8,
     /// What its earlier runs have added to the statistics.
     pub tally: Tally,
     /// Set if the command was admitted, and then delayed.
@@ -60,7 +62,15 @@ impl Waiting {
         self.reads_elements = false;
         self.watched = 0;
         self.fetches = 0;
+        self.repairs = 0;
         self.tally = Tally::default();
+    }
+
+    /// Counts a wait for a repair. Returns the number of earlier ones.
+    pub fn count_repair(&mut self) -> u8 {
+        let earlier = self.repairs;
+        self.repairs = earlier.saturating_add(1);
+        earlier
     }
 
     /// Makes the next run of the command one that may wait for the disk.

@@ -20,7 +20,7 @@ use super::evaluate::{Halt, Wait};
 use super::lock::Place;
 use super::route::RoutedRequest;
 use crate::command::Registered;
-use crate::run::{After, ServerContext, Turn, timing};
+use crate::run::{After, Handler, ServerContext, Turn, corruption, timing};
 
 /// A request that has run on its worker for the last time.
 pub(super) struct Ran {
@@ -94,6 +94,11 @@ impl Turn<'_> {
         }
         let outcome = Outcome::from(&result);
         if let Err(error) = result {
+            let may_have_written = place.is_writer && depends.is_some() && !spec.is_script();
+            if !may_have_written && self.awaits_repair(session, spec, &error) {
+                self.discard_run(session, output, start);
+                return Err(Wait::Job.into());
+            }
             output.truncate(start);
             self.write_error(output, protocol, &error);
         }
@@ -126,6 +131,25 @@ impl Turn<'_> {
             self.access.end_attempt();
         }
         session.uses_elements |= std::mem::take(&mut self.access.has_found_collection);
+    }
+
+    /// Whether the request has met a corrupt record, and is woken after its repair.
+    #[cold]
+    fn awaits_repair(
+        &self,
+        session: &mut Session,
+        spec: &'static Registered,
+        error: &CommandError,
+    ) -> bool {
+        if let Some(cluster) = &self.server.cluster
+            && (spec.is_script() || matches!(spec.entry().1, Handler::Data(_)))
+            && let Some(repair) =
+                corruption::repair(self.server, error, session.waiting.count_repair())
+        {
+            self.server.jobs.retry_after_task(&cluster.runtime, self.worker(), session, repair);
+            return true;
+        }
+        false
     }
 
     /// Drops the reply and the effects of a request that runs again. Its writes are undone already.

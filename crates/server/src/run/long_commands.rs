@@ -25,7 +25,7 @@ use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueIds};
 
 use super::detached::{Detached, Finished};
-use super::observers;
+use super::{corruption, observers};
 use crate::jobs::Job;
 use crate::run::{After, ServerContext};
 use crate::server::Server;
@@ -71,6 +71,19 @@ pub(crate) fn start(
 
 impl LongCommand {
     fn run(mut self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+        let start = reply.buffer().len();
+        let mut waits = 0;
+        while let Err(error) = self.run_once(server, reply) {
+            let repair = corruption::repair(server, &error, waits);
+            let (cluster, repair) = server.cluster.as_ref().zip(repair).ok_or(error)?;
+            cluster.runtime.block_on(repair);
+            reply.buffer().truncate(start);
+            waits += 1;
+        }
+        Ok(())
+    }
+
+    fn run_once(&mut self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         let (mut lock, start) = (None, reply.buffer().len());
         if self.writes() {
             lock = Some(self.lock(server)?);

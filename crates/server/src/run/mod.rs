@@ -14,12 +14,14 @@
 //! | `turn`, `context` | what the requests of one read share; what one of them gets |
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
+//! | `corruption` | waits for the repair of a corrupt record |
 //! | `audit` | logs changes of settings, users and the topology |
 //! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 
 mod audit;
 mod call;
 pub(crate) mod context;
+pub(crate) mod corruption;
 pub(crate) mod denial;
 mod detached;
 pub(crate) mod earlier_writes;

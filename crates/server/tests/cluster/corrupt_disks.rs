@@ -103,7 +103,7 @@ fn let_lead(cluster: &TestCluster, node: usize) {
 }
 
 #[test]
-fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
+fn a_read_of_a_corrupt_record_starts_its_repair() {
     let cluster =
         TestCluster::plan(3, 4).timeouts(Timeouts::Medium).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);
@@ -115,7 +115,7 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
     eventually("the corruption is not reported", || {
         match connection.ask(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
-            // It came while the answer was on its way, which then was a redirect.
+            // The read has waited for the repair. On a busy machine, that may take too long.
             Reply::Bulk(bytes) if cluster.has_said(leader, "corrupt record found") > 0 => {
                 assert_eq!(bytes, value(7).as_bytes());
                 true

@@ -114,7 +114,14 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     #[cold]
     fn failure(&mut self, error: Option<RunError>) -> CommandError {
         match (self.stop.take(), error) {
-            (Some(stop @ (CommandError::Again(_) | CommandError::Retry(_))), _) => stop,
+            (
+                Some(
+                    stop @ (CommandError::Again(_)
+                    | CommandError::Retry(_)
+                    | CommandError::Store(_)),
+                ),
+                _,
+            ) => stop,
             // The interpreter has added the line of the script.
             (Some(stop), Some(RunError::Raised { text, .. }))
                 if text.starts_with(&stop.to_string()) =>
