@@ -5,6 +5,7 @@
 
 mod backups;
 mod cluster;
+mod corruption;
 mod following;
 mod interruption;
 mod memory;
@@ -56,6 +57,7 @@ pub static EVENTS: &[Event] = &[
     event("failover", CLUSTER, operation::failover),
     event("sentinel-failover", &["topology=replicated"], cluster::sentinel_failover),
     event("recover", CLUSTER, cluster::recover),
+    event("flip-bits", CLUSTER, corruption::flip_bits),
     event("split", &["topology=sharded", "shards=growing"], cluster::split),
     event("compact", SINGLE, operation::compact),
     event("change-settings", &[], operation::change_settings),

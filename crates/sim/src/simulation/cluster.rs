@@ -11,7 +11,7 @@ use aryavarth_settings::{OnCorruption, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 use super::clients::Directory;
-use super::disk_corruption::check_alarms;
+use super::disk_corruption::{Harm, check_alarms};
 use super::expiry::Clocks;
 use super::machine::{Environment, Machine, MachineId, Settings};
 use super::trace::{Events, Trace};
@@ -41,8 +41,7 @@ pub struct Cluster {
     pub factor: ReplicationFactor,
     /// Members with corrupt disks, and the nodes they were.
     pub corrupt: BTreeMap<MachineId, NodeId>,
-    /// Whether any disk was ever corrupt.
-    pub had_corruption: bool,
+    pub harm: Harm,
     pub directory: Directory,
     pub environment: Environment,
     pub clocks: Clocks,
@@ -83,7 +82,7 @@ impl Cluster {
             members: (1..=machines).map(MachineId).collect(),
             factor: ReplicationFactor::new(factor).expect("it is odd"),
             corrupt: BTreeMap::new(),
-            had_corruption: false,
+            harm: Harm::None,
             directory: Directory::default(),
             environment,
             clocks: Clocks::default(),

@@ -10,6 +10,7 @@
 //! Never more machines at a time than the cluster can do without.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -26,6 +27,15 @@ use super::supervisor::Supervisor;
 const SECTOR: u64 = 512;
 /// Smaller segments are not corrupted.
 const LEAST: u64 = 3 * SECTOR;
+
+/// The worst that has happened to any disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Harm {
+    None,
+    Corruption,
+    /// A wrong value under a valid checksum.
+    Forgery,
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Corruption {
@@ -62,7 +72,7 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
         if let Some(answered) = corrupt(machine.disk(), &mut cluster.random) {
             cluster.trace.note(format_args!("m{victim} {answered}"));
             cluster.corrupt.insert(victim, node);
-            cluster.had_corruption = true;
+            cluster.harm = Harm::Corruption;
         }
     }
 }
@@ -163,6 +173,18 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
     Some(format!("bits flip: {corruption:?} at {place} of {used} in {}", path.display()))
 }
 
+/// The files and offsets at which a store has these bytes.
+pub fn places_of(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
+    let segments = data_dir().join(SEGMENTS);
+    let mut places = Vec::new();
+    for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
+        let contents = disk.contents(path);
+        let found = (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes);
+        places.extend(found.map(|(offset, _)| (path.clone(), offset)));
+    }
+    places
+}
+
 /// No replica is accused of other records, and digests differ only where records cannot be read.
 pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
     for (id, machine) in &cluster.machines {
@@ -171,10 +193,10 @@ pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
             continue;
         };
         let counts = member.repair_counts();
-        if counts.outvoted.load(Ordering::Relaxed) > 0 {
+        if counts.outvoted.load(Ordering::Relaxed) > 0 && cluster.harm != Harm::Forgery {
             return Err(format!("machine {id} has found a replica that differs"));
         }
-        if counts.mismatches.load(Ordering::Relaxed) > 0 && !cluster.had_corruption {
+        if counts.mismatches.load(Ordering::Relaxed) > 0 && cluster.harm == Harm::None {
             return Err(format!("machine {id} has found digests that differ"));
         }
     }

@@ -28,6 +28,7 @@
 //! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
 //! | `failover.rs` | if the status is `ok` with slow followers, a failure stops writes only briefly |
 //! | `second_fault.rs` | a node is down for long while another one is replaced |
+//! | `repair.rs` | corrupt and wrong records on all replicas are repaired, despite a second fault |
 //! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
 //! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
 //! | `trace.rs` | hash of all events |
@@ -52,6 +53,7 @@ mod placement;
 mod queues;
 mod raft_checker;
 mod recovery;
+mod repair;
 mod scale;
 mod scripted_cluster;
 mod second_fault;

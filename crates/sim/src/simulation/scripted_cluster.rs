@@ -10,9 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
-use aryavarth::{SEGMENTS, UnixMillis};
 use aryavarth_cluster::{AdminRequest, Recovery, Start, recover};
 use aryavarth_replication::Timing;
 use aryavarth_server::simulation::{ClientEnd, SimServer};
@@ -23,8 +23,8 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 
 use super::clients::Running;
-use super::disk_corruption::forge;
-use super::machine::{Environment, Machine, MachineId, Process, Settings, address, data_dir};
+use super::disk_corruption::{forge, places_of};
+use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
 use super::network_faults::LinkFaults;
 use super::trace::Events;
 
@@ -228,16 +228,9 @@ impl ScriptedCluster {
     /// Calls `harm` wherever the log of a machine has these bytes. Returns the number of places.
     pub fn corrupt(&self, machine: MachineId, bytes: &[u8], harm: impl Fn(&Path, u64)) -> usize {
         let Some(disk) = self.disk(machine) else { return 0 };
-        let segments = data_dir().join(SEGMENTS);
-        let mut places = 0;
-        for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
-            let contents = disk.contents(path);
-            for (offset, _) in (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes) {
-                harm(path, offset);
-                places += 1;
-            }
-        }
-        places
+        let places = places_of(disk, bytes);
+        places.iter().for_each(|(path, offset)| harm(path, *offset));
+        places.len()
     }
 
     /// Sets a machine's wall clock so many milliseconds ahead of the right time, or behind it if negative.

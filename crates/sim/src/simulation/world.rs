@@ -36,6 +36,8 @@ pub struct World {
     checks_failover: bool,
     /// Whether it ends with a long failure during a replacement.
     has_second_fault: bool,
+    /// Whether it ends with corruption on all replicas.
+    checks_repair: bool,
     /// Stops the clients.
     stop: Arc<AtomicBool>,
 }
@@ -53,6 +55,7 @@ impl World {
             transactions: Transactions::new(seed),
             checks_failover: seed % 4 == 3,
             has_second_fault: seed % 8 == 2,
+            checks_repair: seed % 4 == 1,
             stop: Arc::default(),
         }
     }
@@ -89,7 +92,8 @@ impl World {
             self.heal().await?;
         }
         self.stop_clients(clients).await?;
-        self.check_end().await
+        self.check_end().await?;
+        if self.checks_repair { self.check_repair().await } else { Ok(()) }
     }
 
     pub(super) async fn stop_clients(&self, clients: Vec<JoinHandle<()>>) -> Result<(), String> {

@@ -1,0 +1,59 @@
+//! Events that corrupt the files of nodes.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+
+use crate::failure::{Result, eventually, fault};
+use crate::process::Server;
+use crate::script::halves;
+use crate::world::World;
+
+/// Each node gets a flipped bit in another field of a large hash. The scrub that repairs them also
+/// compares the replicas, and must find no difference in what earlier events have left.
+pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let run = fastrand::u64(..);
+    let field = |node: usize| format!("field-{run}-of-{node}");
+    let mut writes = vec!["HSET flipped @pairs:0:100:100".to_owned()];
+    writes
+        .extend((0..world.site.nodes.len()).map(|node| format!("HSET flipped {} x", field(node))));
+    world.write(&writes)?;
+    let repairs = |node: &Server| node.log().matches("corrupt record repaired").count();
+    let earlier: Vec<usize> = world.site.nodes.iter().map(repairs).collect();
+    for (at, node) in world.site.nodes.iter().enumerate() {
+        // An entry must be applied before it becomes corrupt.
+        let mut client = world.site.connect_to_node(at)?;
+        client.call("READONLY")?;
+        let read = format!("HGET flipped {}", field(at));
+        eventually("a field on a replica", || Ok(client.call(&read)?.bytes().is_some()))?;
+        flip(node, field(at).as_bytes())?;
+    }
+    world.site.configure("CONFIG SET scrub-period 1s")?;
+    for (node, earlier) in world.site.nodes.iter().zip(earlier) {
+        eventually("a repair", || Ok(repairs(node) > earlier))?;
+    }
+    world.write(&after)?;
+    let is_alarmed =
+        |log: String| log.contains("other records of") || log.contains("differ without");
+    if world.site.nodes.iter().map(Server::log).any(is_alarmed) {
+        return fault("a comparison has found replicas that differ");
+    }
+    world.site.await_health()
+}
+
+/// Flips a bit wherever the segments of a node have these bytes.
+fn flip(node: &Server, bytes: &[u8]) -> Result {
+    for entry in fs::read_dir(node.dir.join("segments"))? {
+        let path = entry?.path();
+        if path.extension().is_none_or(|ending| ending != "seg") {
+            continue;
+        }
+        let file = File::options().write(true).open(&path)?;
+        let contents = fs::read(&path)?;
+        for (offset, _) in (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes) {
+            file.write_all_at(&[bytes[0] ^ 1], offset)?;
+        }
+    }
+    Ok(())
+}
