@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `blocked` | whether a client waits until a key is written |
 //! | `line` | a client as `CLIENT LIST` shows it |
-//! | `memory` | the memory of all buffers, and which clients to evict |
+//! | `eviction` | which clients to evict |
 //! | `message` | messages without a request, on their way to clients |
 //! | `subscriptions` | what a client receives without a request |
 
 pub mod blocked;
-pub mod eviction;
+mod eviction;
 mod line;
 pub mod message;
 pub mod pause;
@@ -18,11 +18,13 @@ pub mod subscriptions;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aryavarth_acl::spec::CommandId;
 use aryavarth_cluster::clock;
 use aryavarth_data::ClientFlags;
 use aryavarth_settings::EnabledFor;
@@ -30,7 +32,7 @@ use aryavarth_topology::{Database, NodeId};
 pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
 pub use message::{Delivery, Publication};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
 
 /// A client whose name begins so counts as a cluster client. Libraries give all their connections the
@@ -112,67 +114,96 @@ pub struct Names {
 
 /// The state of a client that other threads can read. Its worker updates it.
 pub struct Client {
-    pub id: ClientId,
-    pub origin: Origin,
-    pub flags: Arc<ClientFlags>,
+    pub(crate) id: ClientId,
+    pub(crate) origin: Origin,
+    pub(crate) flags: Arc<ClientFlags>,
     /// The file descriptor of its socket.
-    pub fd: i32,
-    pub worker: usize,
+    fd: i32,
+    pub(crate) worker: usize,
     /// When it connected, by the monotonic clock.
-    pub since: Duration,
+    pub(crate) since: Duration,
     names: Mutex<Names>,
     /// Bytes of memory of `names`.
-    pub names_memory: AtomicUsize,
+    pub(crate) names_memory: AtomicUsize,
     /// When it was last active, in milliseconds of the monotonic clock.
-    pub last_active: AtomicU64,
+    last_active: AtomicU64,
     /// Bytes of requests that are not evaluated yet.
-    pub input: AtomicUsize,
+    input: AtomicUsize,
     /// Bytes of replies not yet sent.
-    pub output: AtomicUsize,
+    output: AtomicUsize,
     /// Memory of its buffers, in bytes.
-    pub memory: AtomicUsize,
+    memory: AtomicUsize,
     /// Commands queued by `MULTI`; -1 without.
-    pub queued: AtomicI64,
+    pub(crate) queued: AtomicI64,
     /// Number of watched keys.
-    pub watched: AtomicUsize,
+    pub(crate) watched: AtomicUsize,
     /// Number of channels, patterns and shard channels that it subscribes to.
-    pub subscriptions: [AtomicUsize; Kind::COUNT],
+    pub(crate) subscriptions: [AtomicUsize; Kind::COUNT],
     /// The client that gets its invalidations: 0 if it is the client itself, -1 if it tracks no
     /// keys.
-    pub redirection: AtomicI64,
+    pub(crate) redirection: AtomicI64,
     /// Whether that client has left.
-    pub has_broken_redirection: AtomicBool,
+    pub(crate) has_broken_redirection: AtomicBool,
     /// Whether it is notified of all keys with some prefixes.
-    pub tracks_prefixes: AtomicBool,
+    pub(crate) tracks_prefixes: AtomicBool,
     /// Whether it sees the commands of all clients.
-    pub is_monitor: AtomicBool,
+    pub(crate) is_monitor: AtomicBool,
     /// The index of its last command plus one; 0 if there is none.
-    pub last_command: AtomicUsize,
-    pub protocol: AtomicU64,
+    last_command: AtomicUsize,
+    pub(crate) protocol: AtomicU64,
     /// The number of the selected database.
-    pub database: AtomicU16,
+    pub(crate) database: AtomicU16,
     /// Set while one of its commands waits until a key is written.
-    pub blocked: BlockedFlag,
+    pub(crate) blocked: BlockedFlag,
     /// `CLIENT NO-EVICT`.
-    pub no_evict: AtomicBool,
+    no_evict: AtomicBool,
     /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
-    pub own_rules: AtomicU64,
+    own_rules: AtomicU64,
     /// Total bytes received from it.
-    pub received: AtomicU64,
+    received: AtomicU64,
     /// Total bytes sent to it.
-    pub sent: AtomicU64,
-    /// Total number of its commands.
-    pub commands: AtomicU64,
+    sent: AtomicU64,
 }
 
 impl Client {
-    pub fn names(&self) -> MutexGuard<'_, Names> {
+    #[inline]
+    pub fn id(&self) -> ClientId {
+        self.id
+    }
+
+    #[inline]
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    #[inline]
+    pub fn flags(&self) -> &Arc<ClientFlags> {
+        &self.flags
+    }
+
+    /// The file descriptor of its socket.
+    pub fn fd(&self) -> i32 {
+        self.fd
+    }
+
+    /// The number of the worker that serves it.
+    #[inline]
+    pub fn worker(&self) -> usize {
+        self.worker
+    }
+
+    /// Time since it connected.
+    pub fn age(&self) -> Duration {
+        clock::monotonic().saturating_sub(self.since)
+    }
+
+    pub fn names(&self) -> impl Deref<Target = Names> {
         self.names.lock()
     }
 
     /// Changes the names, and updates `names_memory`.
     pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         change(&mut names);
         let Names { name, library, library_version, user } = &*names;
         if name.starts_with(CLUSTER_CLIENT) {
@@ -198,6 +229,109 @@ impl Client {
     pub fn touch(&self, now: Duration) {
         self.last_active.store(now.as_millis() as u64, Ordering::Relaxed);
     }
+
+    #[inline]
+    pub fn note_command(&self, command: CommandId) {
+        self.last_command.store(command.index() + 1, Ordering::Relaxed);
+    }
+
+    /// Counts bytes from the client, which are activity.
+    #[inline]
+    pub fn note_received(&self, bytes: usize, now: Duration) {
+        self.touch(now);
+        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub fn note_sent(&self, bytes: usize) {
+        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub fn traffic(&self) -> Traffic {
+        Traffic {
+            received: self.received.load(Ordering::Relaxed),
+            sent: self.sent.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Publishes the bytes of requests that are not evaluated yet.
+    #[inline]
+    pub fn report_input(&self, bytes: usize) {
+        self.input.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Publishes the bytes of replies that are not sent yet.
+    #[inline]
+    pub fn report_output(&self, bytes: usize) {
+        self.output.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Publishes the memory of its buffers, by which clients are chosen for eviction.
+    #[inline]
+    pub fn report_memory(&self, bytes: usize) {
+        self.memory.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn memory(&self) -> usize {
+        self.memory.load(Ordering::Relaxed)
+    }
+
+    /// `CLIENT NO-EVICT ON`
+    pub fn forbid_eviction(&self) {
+        self.no_evict.store(true, Ordering::Relaxed);
+    }
+
+    pub fn allow_eviction(&self) {
+        self.no_evict.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether one of its commands waits until a key is written.
+    #[inline]
+    pub fn is_blocked(&self) -> bool {
+        self.blocked.is_on()
+    }
+
+    /// Ends that wait. Returns false if it has ended already; otherwise the caller has to answer.
+    pub fn unblock(&self) -> bool {
+        self.blocked.end()
+    }
+
+    pub fn is_monitor(&self) -> bool {
+        self.is_monitor.load(Ordering::Relaxed)
+    }
+
+    /// The reply of `CLIENT GETREDIR`.
+    pub fn redirection(&self) -> i64 {
+        self.redirection.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client that gets its invalidations has left.
+    pub fn has_broken_redirection(&self) -> bool {
+        self.has_broken_redirection.load(Ordering::Relaxed)
+    }
+
+    /// Marks the client as the author of its user's rules before `store` runs, unless that fails.
+    pub fn author_own_rules<T, E>(
+        &self,
+        hash: u64,
+        store: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let before = self.own_rules.swap(hash, Ordering::AcqRel);
+        store().inspect_err(|_| self.own_rules.store(before, Ordering::Release))
+    }
+
+    /// Whether the rules that it last set for its own user have this hash.
+    pub fn is_author_of(&self, hash: u64) -> bool {
+        self.own_rules.load(Ordering::Acquire) == hash
+    }
+
+    /// Forgets the name and the options that `RESET` removes.
+    pub(crate) fn reset(&self) {
+        self.set_names(|names| names.name.clear());
+        self.allow_eviction();
+        self.flags.forget_cluster_support();
+        self.flags.no_touch.store(false, Ordering::Relaxed);
+    }
 }
 
 impl fmt::Debug for Client {
@@ -218,22 +352,34 @@ pub struct IdChoice {
     pub node: Option<NodeId>,
 }
 
+/// What the statistics count about connections.
+#[derive(Clone, Copy, Debug)]
+pub enum ConnectionEvent {
+    Accepted,
+    /// Refused because there were too many, or by protected mode.
+    Refused,
+    /// Closed because of `maxmemory-clients`.
+    Evicted,
+    /// Closed because the client read its replies too slowly.
+    OverOutputLimit,
+    /// Closed because of requests that were too long.
+    OverQueryLimit,
+}
+
+impl ConnectionEvent {
+    const COUNT: usize = ConnectionEvent::OverQueryLimit as usize + 1;
+}
+
 #[derive(Debug, Default)]
 pub struct Clients {
-    pub eviction: eviction::ClientEviction,
+    eviction: eviction::ClientEviction,
     /// `CLIENT PAUSE`.
-    pub pause: pause::Pause,
+    pause: pause::Pause,
     last_id: AtomicU64,
     by_id: RwLock<BTreeMap<ClientId, Arc<Client>>>,
     count: AtomicUsize,
-    /// Total number of accepted connections.
-    pub accepted: AtomicU64,
-    /// Connections refused because there were too many.
-    pub refused: AtomicU64,
-    /// Connections closed because the client read its replies too slowly.
-    pub over_output_limit: AtomicU64,
-    /// Connections closed because of requests that were too long.
-    pub over_query_limit: AtomicU64,
+    /// How often each [`ConnectionEvent`] has happened.
+    totals: [AtomicU64; ConnectionEvent::COUNT],
     /// Bytes of clients that have left. Changed while `by_id` is locked.
     gone: Gone,
 }
@@ -292,7 +438,6 @@ impl Clients {
             own_rules: AtomicU64::new(0),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
-            commands: AtomicU64::new(0),
         });
         by_id.insert(id, Arc::clone(&client));
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -335,5 +480,37 @@ impl Clients {
 
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// The most bytes of requests that a client has waiting.
+    pub fn largest_input(&self) -> usize {
+        self.by_id.read().values().map(|it| it.input.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
+
+    /// The most bytes of replies that a client has waiting.
+    pub fn largest_output(&self) -> usize {
+        self.by_id.read().values().map(|it| it.output.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
+
+    #[inline]
+    pub fn pause(&self) -> &pause::Pause {
+        &self.pause
+    }
+
+    /// Marks clients as killed until the buffers of the others are within `limit`, and returns them.
+    pub fn evict(&self, limit: usize) -> Vec<Arc<Client>> {
+        self.eviction.choose(self, limit)
+    }
+
+    pub fn note(&self, event: ConnectionEvent) {
+        self.totals[event as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn total(&self, event: ConnectionEvent) -> u64 {
+        self.totals[event as usize].load(Ordering::Relaxed)
+    }
+
+    pub fn reset_totals(&self) {
+        self.totals.iter().for_each(|total| total.store(0, Ordering::Relaxed));
     }
 }

@@ -33,11 +33,11 @@ const MAX_CODES: usize = 128;
 #[derive(Debug, Default)]
 pub struct CommandStats {
     /// Durations in nanoseconds.
-    pub nanos: Histogram,
+    nanos: Histogram,
     /// Runs that answered with an error.
-    pub failed: AtomicU64,
+    failed: AtomicU64,
     /// Requests that were not run.
-    pub rejected: AtomicU64,
+    rejected: AtomicU64,
 }
 
 impl CommandStats {
@@ -65,7 +65,7 @@ pub struct WorkerStats {
     unknown: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     ran: AtomicU64,
-    pub lookups: Lookups,
+    lookups: Lookups,
     received: AtomicU64,
     sent: AtomicU64,
     denied_logins: AtomicU64,
@@ -230,6 +230,12 @@ impl WorkerStats {
         } else if errors.len() < MAX_CODES {
             errors.insert(code.to_owned(), 1);
         }
+    }
+
+    /// Where reads count the keys that they find and miss.
+    #[inline]
+    pub fn lookups(&self) -> &Lookups {
+        &self.lookups
     }
 }
 

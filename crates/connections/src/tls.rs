@@ -57,7 +57,7 @@ pub struct Tls {
     clients: Option<SharedTls>,
     peers: Option<PeerTls>,
     /// The expiry of the certificates.
-    pub expiries: Expiries,
+    expiries: Expiries,
 }
 
 impl Tls {
@@ -120,6 +120,10 @@ impl Tls {
             _ => Ok(()),
         });
         renewed.unwrap_or_else(keep);
+    }
+
+    pub fn expiries(&self) -> &Expiries {
+        &self.expiries
     }
 }
 

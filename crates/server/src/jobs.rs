@@ -3,15 +3,14 @@
 mod fetches;
 mod queue;
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use aryavarth_cluster::tasks;
-use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::clients::{ClientId, ConnectionEvent};
 use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
-use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Outcome, Unfinished};
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandResult, LONG_REPLY};
@@ -199,7 +198,7 @@ impl Jobs {
         session: &Session,
         reply: impl Future<Output = Vec<u8>> + Send + 'static,
     ) {
-        let (client, worker) = (session.client.id, Arc::clone(worker));
+        let (client, worker) = (session.client().id(), Arc::clone(worker));
         tasks::begin(runtime, async move {
             let reply = reply.await;
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
@@ -240,8 +239,8 @@ fn with_server(server: &Arc<Server>) -> impl Fn(Work) + use<> {
 
 impl Recipient {
     pub fn new(worker: usize, session: &Session) -> Recipient {
-        let (client, protocol) = (session.client.id, session.protocol);
-        let (sender, is_awaited) = (session.sender, session.replies == ReplyMode::On);
+        let (client, protocol) = (session.client().id(), session.protocol());
+        let (sender, is_awaited) = (session.sender(), session.wants_reply());
         Recipient { worker, client, protocol, sender, is_awaited }
     }
 
@@ -267,7 +266,7 @@ impl Recipient {
             if self.sender == Sender::Client && self.is_awaited {
                 // The effects of the command stay, so this is no error of the command.
                 tracing::warn!(client = self.client.0, "closed: output buffer limit (long reply)");
-                server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
+                server.clients.note(ConnectionEvent::OverOutputLimit);
                 server
                     .clients
                     .get(self.client)

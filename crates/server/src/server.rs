@@ -23,10 +23,10 @@ use std::sync::{Arc, OnceLock};
 use aryavarth::Durability;
 use aryavarth_acl::AclStore;
 use aryavarth_cluster::{Clustered, NodeError};
-use aryavarth_connections::clients::{Clients, Origin};
+use aryavarth_connections::clients::{Clients, ConnectionEvent, Origin};
 use aryavarth_connections::net::Workers;
 use aryavarth_connections::notify::Notifier;
-use aryavarth_connections::session::{LoginState, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::Stats;
 use aryavarth_connections::stats::diagnostics::Diagnostics;
 use aryavarth_connections::tls::Tls;
@@ -209,13 +209,13 @@ impl Server {
     /// # Errors
     /// The error reply to send before closing the connection.
     pub fn admit(&self, origin: &Origin) -> std::result::Result<(), String> {
-        self.clients.accepted.fetch_add(1, Ordering::Relaxed);
+        self.clients.note(ConnectionEvent::Accepted);
         if self.clients.count() >= self.config.hot().max_clients() {
-            self.clients.refused.fetch_add(1, Ordering::Relaxed);
+            self.clients.note(ConnectionEvent::Refused);
             return Err("ERR max number of clients reached".to_owned());
         }
         if !origin.is_local() && self.is_protected() {
-            self.clients.refused.fetch_add(1, Ordering::Relaxed);
+            self.clients.note(ConnectionEvent::Refused);
             return Err(
                 "DENIED Aryavarth takes no connections from other machines as long as its \
                         default user needs no password. Set one (`requirepass`, or users in \
@@ -234,10 +234,10 @@ impl Server {
 
     /// The size limits for requests of a session.
     pub fn request_limits(&self, session: &Session) -> Limits {
-        if session.login_state == LoginState::Needed {
+        if session.needs_login() {
             return Limits::UNAUTHENTICATED;
         }
-        if session.sender.is_trusted() {
+        if session.sender().is_trusted() {
             return Limits::REPLAYED;
         }
         let hot = self.config.hot();
@@ -252,11 +252,7 @@ impl Server {
     /// Resets the counters: `CONFIG RESETSTAT`.
     pub fn reset_stats(&self) {
         self.stats.reset(self.data.store.stats().expired_keys);
-        self.clients.accepted.store(0, Ordering::Relaxed);
-        self.clients.refused.store(0, Ordering::Relaxed);
-        self.clients.over_output_limit.store(0, Ordering::Relaxed);
-        self.clients.over_query_limit.store(0, Ordering::Relaxed);
-        self.clients.eviction.evicted.store(0, Ordering::Relaxed);
+        self.clients.reset_totals();
         self.data.eviction.evicted.store(0, Ordering::Relaxed);
         self.primary.syncs.reset();
     }

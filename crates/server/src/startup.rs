@@ -299,7 +299,7 @@ fn launch(
     };
     let admin = config.admin_address.map(start_admin).transpose()?;
     let tls = Tls::new(tls::load(&config)?);
-    tls.expiries.note_clients(&config);
+    tls.expiries().note_clients(&config);
     let listeners = listen(&config, &tls)?;
     let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
     crate::rdb_files::remove_store_copy(server.data.store.directory());
@@ -445,7 +445,7 @@ pub(crate) fn assemble(
         })?;
         let (node, runtime) = (ClusterOptions::of(data_dir, &config, peer_tls)?, runtime()?);
         tls = tls.with_peers(node.tls.clone());
-        tls.expiries.note_peers(&config);
+        tls.expiries().note_peers(&config);
         let opened = open_or_replace(&node, config.on_damage, options, start);
         let store = runtime.block_on(opened)?;
         let (node_builder, write_queues, cluster) = NodeBuilder::new(node, runtime, &log_metrics);

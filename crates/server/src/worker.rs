@@ -47,6 +47,7 @@ mod wake_tests;
 #[cfg(test)]
 mod write_path_tests;
 
+use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
 use aryavarth_connections::net::listener::Listener;
 use aryavarth_connections::net::{ColdReads, Workers};
@@ -255,7 +256,7 @@ impl Worker {
                 self.server.stats.sample(now);
                 self.server.check_keys();
                 self.has_expired_keys = true;
-                self.server.tls.expiries.warn(now);
+                self.server.tls.expiries().warn(now);
             }
         }
         self.connections.ready.queue(Weight::Light).reuse(ready);
@@ -354,17 +355,17 @@ impl Worker {
             return received;
         }
         if connection.blocked_on != BlockedOn::Nothing
-            || connection.session.closing
+            || connection.session.is_closing()
             || connection.ended
         {
             return 0;
         }
         // After `CLIENT KILL`, no further request of the client may run.
-        if connection.client().flags.killed.load(Ordering::Relaxed) {
+        if connection.client().flags().killed.load(Ordering::Relaxed) {
             self.connections.abandon(token);
             return 0;
         }
-        let (mut received, sender) = (0, connection.session.sender);
+        let (mut received, sender) = (0, connection.session.sender());
         let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
         let buffers = (&mut self.ahead, &mut self.fetches);
         if connection.input.is_empty() && connection.readable {
@@ -401,11 +402,10 @@ impl Worker {
         let connection = &self.connections.slab[token];
         let client = connection.client();
         if received > 0 {
-            client.touch(now);
-            client.received.fetch_add(received as u64, Ordering::Relaxed);
+            client.note_received(received, now);
             self.server.stats.worker(self.number).received(received as u64);
         }
-        client.input.store(connection.input.len(), Ordering::Relaxed);
+        client.report_input(connection.input.len());
     }
 
     /// Counts the connection's bytes and memory, and adds it to the lists on which it belongs.
@@ -419,11 +419,11 @@ impl Worker {
             limit = limit.min(MAX_UNKNOWN_INPUT);
             connection.limit_unknown();
         }
-        let is_limited = !connection.session.sender.is_trusted();
+        let is_limited = !connection.session.sender().is_trusted();
         if is_limited && connection.input.len() + connection.session.memory() > limit {
-            tracing::warn!(client = connection.client().id.0, "closed: query buffer limit");
-            server.clients.over_query_limit.fetch_add(1, Ordering::Relaxed);
-            connection.session.closing = true;
+            tracing::warn!(client = connection.client().id().0, "closed: query buffer limit");
+            server.clients.note(ConnectionEvent::OverQueryLimit);
+            connection.session.close();
             connection.end("query buffer limit");
         }
         match connection.blocked_on {
@@ -435,7 +435,7 @@ impl Worker {
             BlockedOn::Tunnel => connections.list(token),
             // An incomplete request waits for an event.
             BlockedOn::Nothing
-                if connection.readable && !connection.session.closing && !connection.ended =>
+                if connection.readable && !connection.session.is_closing() && !connection.ended =>
             {
                 connections.list(token);
             }
@@ -448,7 +448,7 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let paused = self.server.clients.pause.is_on();
+        let paused = self.server.clients.pause().is_on();
         for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             let over = match connection.blocked_on {

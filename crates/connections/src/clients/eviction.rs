@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
 use parking_lot::Mutex;
 
-use super::{Client, Clients};
+use super::{Client, Clients, ConnectionEvent};
 
 /// Pause after no client could be evicted: the remaining memory belongs to clients that are exempt,
 /// or that are already leaving.
@@ -18,8 +18,6 @@ const RESPITE: Duration = Duration::from_millis(5);
 pub struct ClientEviction {
     /// Until when no client is evicted. Locked during an eviction.
     resting_until: Mutex<Duration>,
-    /// Clients disconnected because of `maxmemory-clients`.
-    pub evicted: AtomicU64,
 }
 
 impl ClientEviction {
@@ -37,8 +35,8 @@ impl ClientEviction {
         }
         for client in &chosen {
             client.flags.killed.store(true, Ordering::Relaxed);
+            clients.note(ConnectionEvent::Evicted);
         }
-        self.evicted.fetch_add(chosen.len() as u64, Ordering::Relaxed);
         chosen
     }
 }
@@ -91,7 +89,7 @@ mod tests {
         assert_eq!(numbers(&eviction.choose(&clients, 60)), [2]);
         // The one chosen is on its way: it is not chosen again, nor is another in its place.
         assert!(eviction.choose(&clients, 60).is_empty());
-        assert_eq!(eviction.evicted.load(Ordering::Relaxed), 1);
+        assert_eq!(clients.total(ConnectionEvent::Evicted), 1);
     }
 
     #[test]

@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::CommandList;
-use aryavarth_cluster::clock;
 
 use super::{Client, Origin};
 
@@ -30,7 +29,7 @@ impl Client {
             self.origin.local(),
             self.fd,
             names.name,
-            clock::monotonic().saturating_sub(self.since).as_secs(),
+            self.age().as_secs(),
             self.idle().as_secs(),
             flags(self),
             self.database.load(Ordering::Relaxed),

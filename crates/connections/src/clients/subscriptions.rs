@@ -37,13 +37,13 @@ impl Kind {
 /// The state of a connection that receives messages. Others have none.
 #[derive(Debug, Default)]
 pub struct Receiver {
-    pub subscriptions: Subscriptions,
+    pub(crate) subscriptions: Subscriptions,
     /// Set while the client tracks keys.
-    pub tracking: Option<TrackingMode>,
+    pub(crate) tracking: Option<TrackingMode>,
     /// Memory of the prefixes of keys that it tracks.
-    pub prefixes: usize,
+    pub(crate) prefixes: usize,
     /// Whether the client sees the commands of all clients.
-    pub is_monitor: bool,
+    pub(crate) is_monitor: bool,
 }
 
 impl Receiver {
@@ -61,6 +61,11 @@ impl Receiver {
     /// Bytes of memory that it takes.
     pub fn memory(&self) -> usize {
         self.subscriptions.memory + self.prefixes
+    }
+
+    /// For a session that reads in place of a client that tracks keys.
+    pub(crate) fn only_tracking(mode: TrackingMode) -> Box<Receiver> {
+        Box::new(Receiver { tracking: Some(mode), ..Receiver::default() })
     }
 }
 

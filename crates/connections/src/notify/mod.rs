@@ -9,6 +9,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `receivers` | begins and ends what a session receives |
 //! | `registry` | the subscribers of channels and patterns |
 //! | `key_events`, `deadlines`, `expiry` | keyspace events; which keys and fields expire soon |
 //! | `tracking` | keys that clients cache |
@@ -30,6 +31,7 @@ mod expiry;
 mod key_events;
 pub mod monitors;
 mod prefixes;
+mod receivers;
 pub mod registry;
 pub mod tracking;
 
@@ -50,9 +52,8 @@ use self::key_events::Events;
 use self::monitors::Monitors;
 use self::registry::Registry;
 use self::tracking::Tracking;
-use crate::clients::{Client, Delivery, Kind, Publication, Receiver};
+use crate::clients::{Delivery, Publication};
 use crate::net::{Message, Workers};
-use crate::session::Session;
 
 /// Bytes of undelivered messages that need no precautions.
 pub(crate) const SHORT_BACKLOG: usize = 1 << 20;
@@ -65,9 +66,9 @@ const EXPIRED_AT_ONCE: usize = 128;
 
 /// Sends messages to clients.
 pub struct Notifier {
-    pub registry: Registry,
-    pub tracking: Tracking,
-    pub monitors: Monitors,
+    registry: Registry,
+    tracking: Tracking,
+    monitors: Monitors,
     deadlines: Deadlines,
     store: KvStore,
     databases: Arc<Databases>,
@@ -109,6 +110,21 @@ impl Notifier {
         let observer: Arc<dyn Observer> = Arc::clone(&notifier) as Arc<dyn Observer>;
         observed.set_observer(Arc::downgrade(&observer));
         notifier
+    }
+
+    #[inline]
+    pub fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
+    #[inline]
+    pub fn tracking(&self) -> &Tracking {
+        &self.tracking
+    }
+
+    #[inline]
+    pub fn monitors(&self) -> &Monitors {
+        &self.monitors
     }
 
     /// Applies `notify-keyspace-events`.
@@ -178,31 +194,6 @@ impl Notifier {
         self.memory.change(size, 0);
         if self.is_too_much(before) && !self.is_too_much(before.saturating_sub(size)) {
             self.workers.wake();
-        }
-    }
-
-    /// From now on, a session receives nothing without a request.
-    pub fn leave(&self, session: &mut Session) {
-        if let Some(receiver) = session.receiver.take() {
-            self.end_receiver(&session.client, &receiver);
-        }
-    }
-
-    /// Removes what a client receives without a request.
-    pub fn end_receiver(&self, client: &Client, receiver: &Receiver) {
-        for kind in Kind::ALL {
-            for name in receiver.subscriptions.names(kind) {
-                self.registry.remove(kind, name, client);
-            }
-            client.subscriptions[kind.index()].store(0, Ordering::Relaxed);
-        }
-        if receiver.tracking.is_some() {
-            self.tracking.stop(client);
-            self.switch();
-        }
-        if receiver.is_monitor {
-            self.monitors.remove(client);
-            client.is_monitor.store(false, Ordering::Relaxed);
         }
     }
 

@@ -38,11 +38,11 @@ impl Monitors {
         self.are_any.load(Ordering::Relaxed)
     }
 
-    pub fn add(&self, client: &Client) {
+    pub(super) fn add(&self, client: &Client) {
         self.change(client.worker, |clients| clients.push(client.id));
     }
 
-    pub fn remove(&self, client: &Client) {
+    pub(super) fn remove(&self, client: &Client) {
         self.change(client.worker, |clients| clients.retain(|other| *other != client.id));
     }
 

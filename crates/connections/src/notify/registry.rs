@@ -70,7 +70,7 @@ impl Registry {
         self.newest.load(Ordering::Relaxed)
     }
 
-    pub fn add(&self, kind: Kind, name: &Arc<[u8]>, client: &Client) {
+    pub(super) fn add(&self, kind: Kind, name: &Arc<[u8]>, client: &Client) {
         let mut table = self.tables[kind.index()].write();
         let subscribers = table.entry(Arc::clone(name)).or_insert_with(|| {
             let is_pattern = kind == Kind::Pattern;
@@ -96,7 +96,7 @@ impl Registry {
         }
     }
 
-    pub fn remove(&self, kind: Kind, name: &[u8], client: &Client) {
+    pub(super) fn remove(&self, kind: Kind, name: &[u8], client: &Client) {
         let mut table = self.tables[kind.index()].write();
         let Some(subscribers) = table.get_mut(name) else { return };
         let by_worker = &mut subscribers.by_worker;

@@ -122,7 +122,7 @@ impl Tracking {
     }
 
     /// Begins to track keys for a client, or changes where its invalidations go.
-    pub fn start(&self, client: &Arc<Client>, target: Option<Arc<Client>>) {
+    pub(super) fn start(&self, client: &Arc<Client>, target: Option<Arc<Client>>) {
         let redirection = target.as_ref().map_or(0, |target| target.id.0 as i64);
         client.redirection.store(redirection, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
@@ -136,7 +136,7 @@ impl Tracking {
 
     /// Stops. The keys of the client are forgotten when they change. If no other client tracks keys,
     /// returns what the caller has to free.
-    pub fn stop(&self, client: &Client) -> Option<Table> {
+    pub(super) fn stop(&self, client: &Client) -> Option<Table> {
         client.redirection.store(-1, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
         client.tracks_prefixes.store(false, Ordering::Relaxed);
@@ -156,7 +156,7 @@ impl Tracking {
 
     /// Notifies a client, which tracks keys, of all keys with a prefix from now on. Returns whether
     /// it did not have that prefix.
-    pub fn add_prefix(&self, client: ClientId, prefix: &[u8]) -> bool {
+    pub(super) fn add_prefix(&self, client: ClientId, prefix: &[u8]) -> bool {
         let mut table = self.table.lock();
         let known = table.prefixes.get_key_value(prefix).map(|(known, _)| Arc::clone(known));
         let prefix = known.unwrap_or_else(|| prefix.into());

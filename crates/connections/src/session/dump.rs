@@ -8,6 +8,8 @@ use std::time::Duration;
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
+use super::Session;
+
 /// `None` before the dump has begun and once it has ended.
 pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;
 
@@ -50,5 +52,16 @@ impl ShardDump {
 
     pub fn has_ended(&self) -> bool {
         self.shards_left == 0
+    }
+}
+
+impl Session {
+    /// Replaces an earlier dump by one that has not begun.
+    pub fn begin_dump(&mut self) -> SharedDump {
+        Arc::clone(self.dump.insert(SharedDump::default()))
+    }
+
+    pub fn dump(&self) -> Option<&SharedDump> {
+        self.dump.as_ref()
     }
 }

@@ -1,6 +1,8 @@
 //! The state of a session that a follower sends to the leader with a new tunnel, as JSON.
 
+use aryavarth::Term;
 use aryavarth_acl::{AclStore, Login, PasswordDigest};
+use aryavarth_data::ReadFrom;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use serde_json::{Value, json};
@@ -80,8 +82,10 @@ impl Handover {
         if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
     }
 
-    /// Sets up a new session.
-    pub fn apply(self, session: &mut Session, login: Option<Login>) {
+    /// Sets up a new session on the leader of `term`.
+    pub fn apply(self, session: &mut Session, login: Option<Login>, term: Term) {
+        session.use_leader(term);
+        session.read_from(ReadFrom::Leader);
         session.is_tunnelled = true;
         session.select(self.database);
         session.speak(self.protocol);

@@ -19,12 +19,12 @@ pub struct KeyWait {
     /// The leadership in which the command began to wait.
     pub needed: NeededLeadership,
     /// Bytes of memory that the command takes while it waits.
-    pub memory: usize,
+    pub(super) memory: usize,
 }
 
 /// What a waiting command needs of its session, to run on the thread that writes its key.
 pub struct WaitingSession {
-    pub client: Arc<Client>,
+    client: Arc<Client>,
     login: Login,
     protocol: Protocol,
     database: Database,
@@ -38,7 +38,7 @@ impl WaitingSession {
             login: session.login.clone(),
             protocol: session.protocol,
             database: session.database,
-            tracking: session.receiver.as_ref().and_then(|receiver| receiver.tracking),
+            tracking: session.tracking(),
         }
     }
 
@@ -52,9 +52,34 @@ impl WaitingSession {
         // The whole reply is needed.
         session.sender = Sender::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
-        session.receiver = self
-            .tracking
-            .map(|mode| Box::new(Receiver { tracking: Some(mode), ..Receiver::default() }));
+        session.receiver = self.tracking.map(Receiver::only_tracking);
         session
+    }
+
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+}
+
+impl Session {
+    /// Blocks the client until a key is written.
+    pub fn begin_key_wait(
+        &mut self,
+        queue_id: QueueId,
+        waiter: Arc<Waiter>,
+        needed: NeededLeadership,
+    ) {
+        self.client.blocked.begin();
+        let memory = waiter.memory();
+        self.key_wait = Some(KeyWait { queue_id, waiter, needed, memory });
+    }
+
+    pub fn key_wait(&self) -> Option<&KeyWait> {
+        self.key_wait.as_ref()
+    }
+
+    #[inline]
+    pub fn end_key_wait(&mut self) -> Option<KeyWait> {
+        self.key_wait.take()
     }
 }

@@ -39,14 +39,17 @@ impl Session {
         Loan { session, memory }
     }
 
+    #[inline]
+    pub fn is_lent(&self) -> bool {
+        self.loan.is_some()
+    }
+
     /// Takes the state back after the transaction. Returns whether it was lent.
     pub fn end_loan(&mut self) -> bool {
         let Some(mut lent) = self.loan.take().and_then(Loan::end) else { return false };
         self.take_state(&mut lent);
         // `CLIENT CACHING` is for one transaction.
-        if let Some(mode) = self.receiver.as_mut().and_then(|it| it.tracking.as_mut()) {
-            mode.is_exception = false;
-        }
+        self.end_caching_exception();
         true
     }
 

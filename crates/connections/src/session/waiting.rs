@@ -34,30 +34,30 @@ pub struct Leading {
 #[derive(Debug, Default)]
 pub struct Waiting {
     /// When it began to wait for a leader.
-    pub since: Option<Duration>,
+    since: Option<Duration>,
     /// The confirmation of the leadership that it has requested.
     confirmation: Option<Arc<Confirmation>>,
     /// Whether the command has found a large collection on a follower. It then runs again with the
     /// records locked, so that all of them belong to the same moment.
-    pub reads_elements: bool,
+    reads_elements: bool,
     /// Number of keys that an unfinished `WATCH` has passed.
-    pub watched: usize,
+    watched: usize,
     /// How often records were fetched from the disk for it.
-    pub fetches: u8,
+    fetches: u8,
     /// How often it has waited for the repair of a corrupt record.
     repairs: u8,
     /// What its earlier runs have added to the statistics.
-    pub tally: Tally,
+    tally: Tally,
     /// Set if the command was admitted, and then delayed.
     #[cfg(feature = "simulated-cluster")]
-    pub delayed: Option<NeededLeadership>,
+    delayed: Option<NeededLeadership>,
 }
 
 impl Waiting {
     /// Called after each command. A confirmation is valid for a single command, even if it was not
     /// needed.
     #[inline]
-    pub fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.confirmation = None;
         self.reads_elements = false;
         self.watched = 0;
@@ -71,6 +71,62 @@ impl Waiting {
         let earlier = self.repairs;
         self.repairs = earlier.saturating_add(1);
         earlier
+    }
+
+    /// Begins or continues to wait for a leader. Returns how long the command has waited.
+    pub fn wait_for_leader(&mut self, now: Duration) -> Duration {
+        now.saturating_sub(*self.since.get_or_insert(now))
+    }
+
+    /// `None` unless the command waits for a leader.
+    pub fn time_without_leader(&self, now: Duration) -> Option<Duration> {
+        self.since.map(|since| now.saturating_sub(since))
+    }
+
+    #[inline]
+    pub fn end_wait_for_leader(&mut self) {
+        self.since = None;
+    }
+
+    /// Makes the next runs of the command lock the records of the follower.
+    #[inline]
+    pub fn require_records_lock(&mut self) {
+        self.reads_elements = true;
+    }
+
+    #[inline]
+    pub fn needs_records_lock(&self) -> bool {
+        self.reads_elements
+    }
+
+    /// Interrupts a `WATCH` after `passed` keys. Its next run continues there.
+    pub fn interrupt_watch(&mut self, passed: usize) {
+        self.watched = passed;
+    }
+
+    pub fn passed_by_watch(&self) -> usize {
+        self.watched
+    }
+
+    /// Keeps what an undone run has added to the statistics, so that it counts once.
+    #[inline]
+    pub fn note_undone_run(&mut self, tally: Tally) {
+        self.tally = tally.for_next_run();
+    }
+
+    #[inline]
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// Records that records are fetched from the disk for the command.
+    pub fn note_fetch(&mut self) {
+        self.fetches += 1;
+    }
+
+    #[inline]
+    pub fn has_fetched(&self) -> bool {
+        self.fetches > 0
     }
 
     /// Makes the next run of the command one that may wait for the disk.
@@ -109,5 +165,17 @@ pub struct Confirmation {
 impl Confirmation {
     pub fn give(&self) {
         self.is_given.store(true, Ordering::Release);
+    }
+}
+
+#[cfg(feature = "simulated-cluster")]
+impl Waiting {
+    /// Delays a command that was admitted under a leadership.
+    pub fn delay(&mut self, needed: NeededLeadership) {
+        self.delayed = Some(needed);
+    }
+
+    pub fn end_delay(&mut self) -> Option<NeededLeadership> {
+        self.delayed.take()
     }
 }

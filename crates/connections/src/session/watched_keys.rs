@@ -2,12 +2,15 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use aryavarth::UnixMillis;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Database, NodeId};
-use aryavarth_write_path::QueueId;
+use aryavarth_write_path::{QueueId, WatchFlag};
 use parking_lot::Mutex;
+
+use super::Session;
 
 /// Memory of a watched key in addition to its bytes: its entry here, and its entry in the write path.
 const OVERHEAD: usize = 160;
@@ -52,7 +55,7 @@ pub struct WatchedKeys {
 
 impl WatchedKeys {
     /// Records that another node watches `keys`. Keeps only the first one, which names their shard.
-    pub(super) fn insert_remote(
+    fn insert_remote(
         &mut self,
         database: Database,
         keys: Args<'_>,
@@ -75,20 +78,16 @@ impl WatchedKeys {
         self.remote.as_ref()?.0.lock().take()
     }
 
-    pub fn park_as(&mut self, number: u64) {
-        self.parking = Some(number);
-    }
-
     pub fn parking(&self) -> Option<u64> {
         self.parking
     }
 
-    pub(super) fn unparked(self) -> WatchedKeys {
+    fn unparked(self) -> WatchedKeys {
         WatchedKeys { parking: None, ..self }
     }
 
     /// Adds a key that is not among them.
-    pub fn insert(&mut self, database: Database, key: &[u8], watched: Watched) {
+    fn insert(&mut self, database: Database, key: &[u8], watched: Watched) {
         self.memory += key.len() + OVERHEAD;
         self.first_end = self.first_end.into_iter().chain(watched.expires_at).min();
         self.by_key.insert((database, key.into()), watched);
@@ -122,5 +121,50 @@ impl WatchedKeys {
     #[inline]
     pub fn memory(&self) -> usize {
         self.memory
+    }
+}
+
+impl Session {
+    #[inline]
+    pub fn watched(&self) -> &WatchedKeys {
+        &self.watched
+    }
+
+    /// The flag that a write to a watched key raises.
+    #[inline]
+    pub fn watch_flag(&self) -> &WatchFlag {
+        &self.watch_flag
+    }
+
+    /// Adds a key that is not watched yet.
+    pub fn watch(&mut self, database: Database, key: &[u8], watched: Watched) {
+        self.watched.insert(database, key, watched);
+        self.client.watched.store(self.watched.len(), Ordering::Relaxed);
+    }
+
+    /// The watch will outlive this session under `number`.
+    pub fn park_watch_as(&mut self, number: u64) {
+        self.watched.parking = Some(number);
+    }
+
+    /// Takes the watched keys with their flag. The caller has to
+    /// unwatch them.
+    pub fn take_watched(&mut self) -> (WatchedKeys, WatchFlag) {
+        self.client.watched.store(0, Ordering::Relaxed);
+        (std::mem::take(&mut self.watched), std::mem::take(&mut self.watch_flag))
+    }
+
+    /// Continues a watch that was [taken](Session::take_watched) from an earlier session.
+    pub fn resume_watch(&mut self, (watched, flag): (WatchedKeys, WatchFlag)) {
+        self.watched = watched.unparked();
+        self.watch_flag = flag;
+    }
+
+    /// Records that another node watches `keys`, which are not empty.
+    pub fn watch_remotely(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
+        // This node sees no writes to them, so the transaction must not run here.
+        self.watch_flag.raise();
+        self.client.watched.fetch_add(keys.len(), Ordering::Relaxed);
+        self.watched.insert_remote(self.database, keys, queue_id)
     }
 }

@@ -15,15 +15,27 @@ use crate::clients::Client;
 pub struct Diagnostics {
     config: Arc<LiveConfig>,
     commands: CommandList,
-    pub latency: Latency,
-    pub slow_log: SlowLog,
-    pub event_log: EventLog,
+    latency: Latency,
+    slow_log: SlowLog,
+    event_log: EventLog,
 }
 
 impl Diagnostics {
     pub fn new(config: Arc<LiveConfig>, commands: CommandList) -> Diagnostics {
         let (latency, slow_log, event_log) = Default::default();
         Diagnostics { config, commands, latency, slow_log, event_log }
+    }
+
+    pub fn latency(&self) -> &Latency {
+        &self.latency
+    }
+
+    pub fn slow_log(&self) -> &SlowLog {
+        &self.slow_log
+    }
+
+    pub fn event_log(&self) -> &EventLog {
+        &self.event_log
     }
 
     /// Records the duration of a command if it exceeds a threshold. `command` returns the entry for

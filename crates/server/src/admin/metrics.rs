@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::stats::{CommandTotals, Stats};
 use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_data::Data;
@@ -427,7 +428,6 @@ fn of_store(
 fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     let (clients, seconds, bytes) = (&server.clients, Some(&Unit::Seconds), Some(&Unit::Bytes));
     let traffic = clients.traffic();
-    let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     page.gauge("aryavarth_connections", "Clients connected", None, clients.count() as u64)?;
     page.gauge(
         "aryavarth_connections_most",
@@ -439,31 +439,31 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
         "aryavarth_connections_accepted",
         "Connections accepted",
         None,
-        load(&clients.accepted),
+        clients.total(ConnectionEvent::Accepted),
     )?;
     page.counter(
         "aryavarth_connections_refused",
         "Connections refused",
         None,
-        load(&clients.refused),
+        clients.total(ConnectionEvent::Refused),
     )?;
     page.counter(
         "aryavarth_connections_evicted",
         "Clients disconnected because of maxmemory-clients",
         None,
-        load(&server.clients.eviction.evicted),
+        server.clients.total(ConnectionEvent::Evicted),
     )?;
     page.counter(
         "aryavarth_connections_over_output_limit",
         "Clients disconnected because of client-output-buffer-limit",
         None,
-        load(&clients.over_output_limit),
+        clients.total(ConnectionEvent::OverOutputLimit),
     )?;
     page.counter(
         "aryavarth_connections_over_query_limit",
         "Clients disconnected because of client-query-buffer-limit",
         None,
-        load(&clients.over_query_limit),
+        clients.total(ConnectionEvent::OverQueryLimit),
     )?;
     let buffers = server.data.memory.total() as u64;
     page.gauge("aryavarth_client_buffers", "Buffers of all clients", bytes, buffers)?;
@@ -472,7 +472,7 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     let uptime = clock::monotonic().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
     of_backups(page, &server.backups, &server.config)?;
-    of_certificates(page, &server.tls.expiries.all())
+    of_certificates(page, &server.tls.expiries().all())
 }
 
 fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig) -> fmt::Result {

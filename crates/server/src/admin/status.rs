@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::clock;
-use aryavarth_connections::clients::Clients;
+use aryavarth_connections::clients::{Clients, ConnectionEvent};
 use aryavarth_connections::stats::Stats;
 use aryavarth_connections::tls::Tls;
 use aryavarth_connections::tls::expiry::Expiry;
@@ -92,7 +92,7 @@ fn backup(backups: &BackupProgress, config: &LiveConfig) -> Value {
 }
 
 fn certificates(tls: &Tls) -> Value {
-    let files = tls.expiries.all();
+    let files = tls.expiries().all();
     let own = files.iter().find(|(setting, _)| *setting == "tls-cert-file");
     let file = |(setting, expiry): &(&str, Expiry)| json!({ "setting": setting, "file": expiry.path, "expires": expiry.at.as_secs() });
     json!({
@@ -146,11 +146,11 @@ fn clients(data: &Data, clients: &Clients) -> Value {
     json!({
         "connected": clients.count(),
         "most": data.config.hot().max_clients(),
-        "accepted": clients.accepted.load(Ordering::Relaxed),
-        "refused": clients.refused.load(Ordering::Relaxed),
-        "evicted": clients.eviction.evicted.load(Ordering::Relaxed),
-        "over_output_limit": clients.over_output_limit.load(Ordering::Relaxed),
-        "over_query_limit": clients.over_query_limit.load(Ordering::Relaxed),
+        "accepted": clients.total(ConnectionEvent::Accepted),
+        "refused": clients.total(ConnectionEvent::Refused),
+        "evicted": clients.total(ConnectionEvent::Evicted),
+        "over_output_limit": clients.total(ConnectionEvent::OverOutputLimit),
+        "over_query_limit": clients.total(ConnectionEvent::OverQueryLimit),
         "buffer_bytes": data.memory.total(),
         "received_bytes": traffic.received,
         "sent_bytes": traffic.sent,

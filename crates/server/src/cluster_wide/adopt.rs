@@ -116,7 +116,7 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &Shared, new: &Shared) 
 /// Closes connections from before the node joined. Their logins were checked against its own users.
 fn close_early_clients(clients: &Clients, workers: &Workers) {
     for client in clients.all() {
-        if matches!(client.origin, Origin::Network { .. } | Origin::File(_)) {
+        if matches!(client.origin(), Origin::Network { .. } | Origin::File(_)) {
             workers.kill(&client);
         }
     }

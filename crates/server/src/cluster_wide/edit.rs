@@ -2,7 +2,6 @@
 //! jobs, and never while a write queue is locked.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::{AclStore, Login};
@@ -46,8 +45,8 @@ pub(crate) struct Author {
 
 impl Author {
     pub fn new(session: &Session, command: &'static Spec) -> Author {
-        let (client, login) = (Arc::clone(&session.client), session.login.clone());
-        Author { client, login, database: session.database, command }
+        let (client, login) = (Arc::clone(session.client()), session.login().clone());
+        Author { client, login, database: session.database(), command }
     }
 
     /// Checks the author's permission again: a node that was cut off may have had outdated users.
@@ -70,9 +69,7 @@ impl Author {
             }
             None => None,
         };
-        let own_rules = &self.client.own_rules;
-        let before = own_rules.swap(revocation::hash(line.map(str::as_bytes)), Ordering::AcqRel);
-        store().inspect_err(|_| own_rules.store(before, Ordering::Release))
+        self.client.author_own_rules(revocation::hash(line.map(str::as_bytes)), store)
     }
 }
 

@@ -8,21 +8,19 @@
 //!
 //! The connection that has made the change stays, unless its user is deleted.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::proxy::replicated::Replicated;
 
-/// The value of [`Client::own_rules`] for a user's line; `None` for a deleted user.
+/// What [`Client::is_author_of`] takes for a user's line; `None` for a deleted user.
 pub(super) fn hash(line: Option<&[u8]>) -> u64 {
     xxh3_64(line.unwrap_or_default())
 }
 
 pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
-    client.own_rules.load(Ordering::Acquire) == hash(None)
+    client.is_author_of(hash(None))
 }
 
 /// Whether a client that has logged in must lose its connection.
@@ -36,6 +34,6 @@ pub(crate) fn is_revoked(
     let Some(replicated) = replicated else { return false };
     // The leader keeps them, as Redis does: applications get a new password one by one.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
-    let is_author = || client.own_rules.load(Ordering::Acquire) == hash(Some(&user.line()));
+    let is_author = || client.is_author_of(hash(Some(&user.line())));
     !(user.is_enabled() && is_accepted || is_author())
 }

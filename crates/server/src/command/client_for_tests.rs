@@ -67,6 +67,6 @@ pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
     let client = server.clients.add_as(IdChoice::default(), Origin::File("peer".into()), 0, 0);
     let session = Session::new(client, server.acl.default_login());
-    let turn = Turn::new(&server, 0, session.sender, &cold_reads, &touched);
+    let turn = Turn::new(&server, 0, session.sender(), &cold_reads, &touched);
     test(&mut Client { turn, session }, &log.refuses);
 }

@@ -9,17 +9,12 @@
 
 pub(crate) mod client;
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_acl::spec::{Special, arg};
 use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
 use aryavarth_cluster::clock;
-use aryavarth_connections::session::{LoginState, ReplyMode};
-use aryavarth_data::ReadFrom;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Protocol, Reply};
-use aryavarth_topology::Database;
 use aryavarth_values::integer;
 
 use crate::command::{Command, Registered};
@@ -90,8 +85,8 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// `PING [message]`
 fn ping(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let client = &cx.session.client;
-    if args.len() < 3 && cx.session.protocol == Protocol::Two && client.is_subscriber() {
+    let client = cx.session.client();
+    if args.len() < 3 && cx.session.protocol() == Protocol::Two && client.is_subscriber() {
         // An array as messages are, so that clients can read it among them.
         reply.array(2);
         reply.bulk(b"pong");
@@ -141,22 +136,22 @@ fn log_in(
     password: &[u8],
 ) -> CommandResult {
     let server = cx.server();
-    let address = cx.session.client.origin.address();
+    let address = cx.session.client().origin().address();
     match server.acl.authenticate(name, password) {
         Ok(login) => {
-            let (client, user) = (cx.session.client.id.0, String::from_utf8_lossy(name));
+            let (client, user) = (cx.session.client().id().0, String::from_utf8_lossy(name));
             tracing::debug!(client, user = &*user, "login succeeded");
             cx.session.log_in(login);
             Ok(())
         }
         Err(wrong) => {
             cx.turn.stats.denied_login();
-            tracing::debug!(client = cx.session.client.id.0, %address, "login failed");
+            tracing::debug!(client = cx.session.client().id().0, %address, "login failed");
             let context = match cx.mode {
                 Mode::Single => LogContext::TopLevel,
                 Mode::Transaction => LogContext::Multi,
             };
-            let line = cx.session.client.line(server.acl.commands);
+            let line = cx.session.client().line(server.acl.commands);
             let event = LogEvent {
                 reason: Reason::Auth,
                 context,
@@ -242,7 +237,7 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if let Some((name, password)) = greeting.login {
         log_in(cx, &args[0], name, password)?;
     }
-    if cx.session.login_state == LoginState::Needed {
+    if cx.session.needs_login() {
         return Err(CommandError::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -250,7 +245,7 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         ));
     }
     if let Some(name) = greeting.name {
-        cx.session.client.set_names(|names| names.name = name.to_owned());
+        cx.session.client().set_names(|names| names.name = name.to_owned());
     }
     if let Some(protocol) = greeting.protocol {
         cx.session.speak(protocol);
@@ -259,8 +254,8 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     reply.map(7);
     reply.field("server").bulk(b"redis");
     reply.field("version").bulk(REDIS_VERSION.as_bytes());
-    reply.field("proto").integer(cx.session.protocol.number());
-    reply.field("id").integer(cx.session.client.id.0 as i64);
+    reply.field("proto").integer(cx.session.protocol().number());
+    reply.field("id").integer(cx.session.client().id().0 as i64);
     reply.field("mode").bulk(if cx.server().data.is_sharded() {
         b"cluster"
     } else {
@@ -279,27 +274,7 @@ fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     transaction::abandon(cx);
     cx.server().notifier.leave(cx.session);
     let login = cx.server().acl.default_login();
-    let session = &mut *cx.session;
-    let known = login.needs_no_authentication();
-    if session.login_state == LoginState::Done {
-        // A client that has yet to log in gets no more time for it.
-        session.since = clock::monotonic();
-    }
-    session.log_in(login);
-    session.login_state = if known { LoginState::Done } else { LoginState::Needed };
-    session.speak(Protocol::Two);
-    session.select(Database::FIRST);
-    if session.replies != ReplyMode::Skip {
-        session.replies = ReplyMode::On;
-    }
-    session.reads = ReadFrom::Leader;
-    session.fieldsets.clear();
-    session.dump = None;
-    session.staging = None;
-    session.client.set_names(|names| names.name.clear());
-    session.client.no_evict.store(false, Ordering::Relaxed);
-    session.client.flags.forget_cluster_support();
-    session.client.flags.no_touch.store(false, Ordering::Relaxed);
+    cx.session.reset(login);
     reply.set_protocol(Protocol::Two);
     reply.simple("RESET");
     Ok(())
@@ -307,7 +282,7 @@ fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `QUIT`
 fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.closing = true;
+    cx.session.close();
     reply.ok();
     Ok(())
 }
@@ -315,7 +290,7 @@ fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `SELECT index`
 fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let database = aryavarth_commands::database::parse(&cx.data(), &args[1])?;
-    cx.session.select(cx.session.database.select(database));
+    cx.session.select(cx.session.database().select(database));
     reply.ok();
     Ok(())
 }

@@ -8,7 +8,6 @@
 //! ```
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Channels, arg};
@@ -151,13 +150,13 @@ const SUBCOMMANDS: &[Command] = &[
 /// distinguish its reply from a message.
 #[cold]
 pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
-    let is_monitor = session.receiver.as_ref().is_some_and(|receiver| receiver.is_monitor);
+    let is_monitor = session.is_monitor();
     let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
     if is_monitor && (is_of_keys || ["publish", "spublish"].contains(&spec.name)) {
         return Some(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
     let is_allowed = spec.subscribes || ["ping", "quit", "reset"].contains(&spec.name);
-    let may_mix = session.protocol == Protocol::Three || !session.client.is_subscriber();
+    let may_mix = session.protocol() == Protocol::Three || !session.client().is_subscriber();
     if is_allowed || may_mix {
         return None;
     }
@@ -247,39 +246,27 @@ fn begin(
     {
         return Err(NO_MEMORY);
     }
-    let registry = &cx.server().notifier.registry;
-    let Session { client, receiver, .. } = &mut *cx.session;
-    let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
     for name in args.iter().skip(1) {
-        if let Some(name) = subscriptions.add(kind, name) {
-            registry.add(kind, &name, client);
-        }
-        confirm(reply, cx.spec.full_name, Some(name), subscriptions.reported(kind));
+        let count = cx.server().notifier.subscribe(cx.session, kind, name);
+        confirm(reply, cx.spec.full_name, Some(name), count);
     }
-    client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
     Ok(())
 }
 
 /// Ends the named subscriptions, or all of this kind, and confirms each.
 fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
-    let registry = &cx.server().notifier.registry;
-    let Session { client, receiver, .. } = &mut *cx.session;
-    let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
+    let subscriptions = cx.session.subscriptions();
     let names: Vec<Arc<[u8]>> = match args.len() {
-        1 => subscriptions.names(kind).cloned().collect(),
+        1 => subscriptions.into_iter().flat_map(|it| it.names(kind)).cloned().collect(),
         _ => args.iter().skip(1).map(Arc::from).collect(),
     };
-    for name in &names {
-        if subscriptions.remove(kind, name) {
-            registry.remove(kind, name, client);
-        }
-        confirm(reply, cx.spec.full_name, Some(name), subscriptions.reported(kind));
-    }
     if names.is_empty() {
-        confirm(reply, cx.spec.full_name, None, subscriptions.reported(kind));
+        confirm(reply, cx.spec.full_name, None, subscriptions.map_or(0, |it| it.reported(kind)));
     }
-    client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
-    receiver.take_if(|receiver| receiver.is_idle());
+    for name in &names {
+        let count = cx.server().notifier.unsubscribe(cx.session, kind, name);
+        confirm(reply, cx.spec.full_name, Some(name), count);
+    }
 }
 
 /// Notifies a client that a subscription has begun or ended, and how many it has now.
@@ -293,9 +280,10 @@ pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, co
 /// `PUBLISH channel message`
 fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let mut message = server.notifier.registry.address(Kind::Channel, &args[1], &args[2]);
+    let mut message = server.notifier.registry().address(Kind::Channel, &args[1], &args[2]);
     // Another node sends its messages to each node itself.
-    if server.data.is_sharded() && cx.session.sender != Sender::Node || server.primary.feed.is_on()
+    if server.data.is_sharded() && cx.session.sender() != Sender::Node
+        || server.primary.feed.is_on()
     {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
@@ -308,7 +296,7 @@ fn spublish(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut message = cx.server().notifier.registry.address(Kind::Shard, &args[1], &args[2]);
+    let mut message = cx.server().notifier.registry().address(Kind::Shard, &args[1], &args[2]);
     if cx.server().primary.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
@@ -360,7 +348,7 @@ fn list(
         return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
     }
     let pattern = args.get(2).map(Pattern::new);
-    let names = cx.server().notifier.registry.names(kind, pattern.as_ref());
+    let names = cx.server().notifier.registry().names(kind, pattern.as_ref());
     reply.bulks(&names);
     Ok(())
 }
@@ -371,7 +359,7 @@ fn count_patterns(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.count(cx.server().notifier.registry.len(Kind::Pattern));
+    reply.count(cx.server().notifier.registry().len(Kind::Pattern));
     Ok(())
 }
 
@@ -396,7 +384,7 @@ fn count_shard_subscribers(
 }
 
 fn count(cx: &ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
-    let registry = &cx.server().notifier.registry;
+    let registry = cx.server().notifier.registry();
     reply.array(2 * (args.len() - 2));
     for name in args.iter().skip(2) {
         reply.bulk(name);

@@ -2,7 +2,6 @@
 //! [`crate::run::transaction`] runs them.
 
 use aryavarth_acl::spec::arg;
-use aryavarth_connections::session::Transaction;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
@@ -55,20 +54,19 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// `MULTI`
 fn multi(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.session.transaction.is_some() {
+    if cx.session.is_in_transaction() {
         return Err(CommandError::text("ERR MULTI calls can not be nested"));
     }
-    cx.session.set_transaction(Some(Transaction::default()));
+    cx.session.begin_transaction();
     reply.ok();
     Ok(())
 }
 
 /// `DISCARD`
 fn discard(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Some(transaction) = cx.session.transaction.take() else {
+    let Some(transaction) = cx.session.end_transaction() else {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     };
-    cx.session.set_transaction(None);
     cx.server().discard(transaction);
     forget_watched(cx);
     reply.ok();
@@ -77,7 +75,7 @@ fn discard(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `WATCH key [key …]`
 fn watch(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.session.transaction.is_some() {
+    if cx.session.is_in_transaction() {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
     transaction::watch(cx, args.from(1), reply)
@@ -92,10 +90,9 @@ fn unwatch(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `EXEC`
 fn exec(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Some(transaction) = cx.session.transaction.take() else {
+    let Some(transaction) = cx.session.end_transaction() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
-    cx.session.set_transaction(None);
     transaction::run(cx, transaction, QUEUED_RESOLVER, reply)
 }
 
@@ -103,6 +100,7 @@ fn exec(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 mod tests {
     use std::sync::atomic::Ordering;
 
+    use aryavarth_connections::session::Transaction;
     use aryavarth_data::handles::batch_limits::MAX_BEFORE_LAST;
     use aryavarth_resp::OwnedRequest;
 
@@ -119,8 +117,8 @@ mod tests {
             let mut transaction = Transaction::default();
             let request = OwnedRequest::of([&b"SET"[..], b"b", b"1"]);
             transaction.push(registry::find(b"set").unwrap(), request.args());
-            transaction.memory = MAX_BEFORE_LAST as usize;
-            client.session.set_transaction(Some(transaction));
+            transaction.charge(MAX_BEFORE_LAST as usize);
+            client.session.resume_transaction(transaction);
             assert_eq!(client.run(&["EXEC"]), "*-1\r\n");
         });
     }

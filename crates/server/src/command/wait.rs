@@ -67,7 +67,7 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         return Ok(());
     }
     let awaited = EarlierWrites::of(cx, replicas, longest);
-    let protocol = cx.session.protocol;
+    let protocol = cx.session.protocol();
     answer_later(cx, cluster, async move {
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
         Reply::new(&mut bytes, protocol).integer(reached);
@@ -89,7 +89,7 @@ fn wait_for_replicas(
     }
     cx.after = After::Task;
     feed.add_wait(Wait {
-        client: Arc::clone(&cx.session.client),
+        client: Arc::clone(cx.session.client()),
         written: cx.data().propose_gathered(),
         offset: None,
         wanted: usize::try_from(replicas).unwrap_or(0),
@@ -149,7 +149,7 @@ fn wait_for_disks(
         return Ok(());
     }
     let awaited = EarlierWrites::of(cx, replicas, longest);
-    let protocol = cx.session.protocol;
+    let protocol = cx.session.protocol();
     answer_later(cx, cluster, async move {
         let synced = awaited.sync().await;
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);

@@ -1,11 +1,9 @@
 //! The first stage: whether a client may send a request now.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::net::Output;
-use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_data::error::{
     CommandError, CommandResult, IN_TRANSACTION, LOADING, NO_REPLICAS, OUT_OF_MEMORY,
 };
@@ -36,19 +34,20 @@ impl Turn<'_> {
         {
             return Err(Wait::Until(until).into());
         }
-        if server.loading.is_active() && !runs_while_loading(spec) && !session.sender.is_trusted() {
+        if server.loading.is_active() && !runs_while_loading(spec) && !session.sender().is_trusted()
+        {
             return Err(LOADING.into());
         }
         if spec.flags.contains(Flags::WRITE) {
-            server.check_writable(session.sender)?;
-            if server.lacks_replicas() && !session.sender.is_trusted() {
+            server.check_writable(session.sender())?;
+            if server.lacks_replicas() && !session.sender().is_trusted() {
                 return Err(NO_REPLICAS.into());
             }
         }
         if spec.flags.contains(Flags::PUBSUB) && server.notifier.is_congested() {
             return Err(Obstacle::Messages.into());
         }
-        if session.receiver.is_some()
+        if session.is_receiver()
             && let Some(error) = pubsub::refusal(session, spec)
         {
             return Err(error.into());
@@ -79,21 +78,19 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> CommandResult {
         let limit = self.server.config.hot().max_queued_commands();
-        let Some(transaction) = &mut session.transaction else { return Ok(()) };
+        let Some(transaction) = session.transaction() else { return Ok(()) };
         if spec.flags.contains(Flags::NO_MULTI) {
             return Err(IN_TRANSACTION);
         }
-        if limit != 0 && transaction.commands().len() >= limit && !session.sender.is_trusted() {
+        if limit != 0 && transaction.commands().len() >= limit && !session.sender().is_trusted() {
             return Err(CommandError::new(format!(
                 "ERR a transaction has at most {limit} commands (max-multi-commands)"
             )));
         }
-        transaction.push(spec, args);
-        let queued = transaction.commands().len() as i64;
-        session.client.queued.store(queued, Ordering::Relaxed);
-        if session.replies == ReplyMode::On {
+        session.enqueue(spec, args);
+        if session.wants_reply() {
             let start = output.end();
-            Reply::new(output.buffer(), session.protocol).simple("QUEUED");
+            Reply::new(output.buffer(), session.protocol()).simple("QUEUED");
             output.replied(start, None);
         }
         Ok(())
@@ -111,8 +108,8 @@ fn runs_while_loading(spec: &Registered) -> bool {
 /// nothing then. Scripts only wait: their commands are checked one by one.
 #[cold]
 fn takes_memory(session: &Session, spec: &Registered) -> bool {
-    match &session.transaction {
-        _ if session.sender.is_trusted() => false,
+    match session.transaction() {
+        _ if session.sender().is_trusted() => false,
         Some(queued) if spec.special == Special::Exec => queued.has(Flags::DENYOOM),
         Some(_) if !spec.runs_in_multi => true,
         _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),

@@ -60,7 +60,7 @@ impl RoutedRequest<'_, '_> {
         let asks = self.spec.needs_lock()
             && !self.spec.flags.contains(Flags::READONLY)
             && self.server.config.hot().reads() == Reads::ReadIndex;
-        if !asks || once || self.session.waiting.take_confirmation(shard) {
+        if !asks || once || self.session.waiting_mut().take_confirmation(shard) {
             return Confirmed::Yes;
         }
         match self.ask_majority(shard) {

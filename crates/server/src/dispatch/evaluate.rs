@@ -24,7 +24,7 @@
 use std::time::Duration;
 
 use aryavarth_connections::net::Output;
-use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_data::error::CommandError;
 use aryavarth_data::handles::access::Source;
 use aryavarth_resp::Args;
@@ -38,16 +38,8 @@ impl Turn<'_> {
     /// Evaluates a request and writes its reply.
     pub fn evaluate(&mut self, session: &mut Session, output: &mut Output, args: Args<'_>) -> Flow {
         let Some(name) = args.get(0) else { return Flow::Next };
-        if let Some(read_at) = session.read_at.take() {
-            self.read_at = read_at;
-        }
-        let replies = session.replies;
-        session.replies = match replies {
-            ReplyMode::SkipNext => ReplyMode::Skip,
-            ReplyMode::Skip => ReplyMode::On,
-            other => other,
-        };
-        let flow = match resolve(name, args, session.sender) {
+        let request = session.begin_request(&mut self.read_at);
+        let flow = match resolve(name, args, session.sender()) {
             Err(error) => self.reject_unknown(session, output, name, &error),
             Ok(spec) => match self.pass_stages(session, output, spec, args) {
                 Ok(flow) | Err(Halt::Flow(flow)) => flow,
@@ -61,11 +53,8 @@ impl Turn<'_> {
         self.access.records_lock = None;
         match flow {
             // It will be evaluated again, and counts once.
-            Flow::Retry(_) => {
-                session.replies = replies;
-                session.read_at = Some(self.read_at);
-            }
-            Flow::Next | Flow::Blocked(_) => session.waiting.end(),
+            Flow::Retry(_) => session.repeat_request(request, self.read_at),
+            Flow::Next | Flow::Blocked(_) => session.end_request(),
         }
         flow
     }
@@ -83,7 +72,7 @@ impl Turn<'_> {
         let needed = self.route(session, output, spec, args)?;
         // Only the memory of the node that answers matters.
         self.admit_to_memory(session, spec)?;
-        if session.transaction.is_some() && !spec.runs_in_multi {
+        if session.is_in_transaction() && !spec.runs_in_multi {
             self.admit_to_transaction(session, output, spec, args)?;
             return Ok(Flow::Next);
         }

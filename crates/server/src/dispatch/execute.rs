@@ -1,7 +1,5 @@
 //! The fourth stage: runs a request as a [unit](crate::run::unit), and decides whether its result stands.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_acl::spec::Special;
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::Output;
@@ -49,11 +47,11 @@ impl Turn<'_> {
     ) -> Result<Ran, Halt> {
         let data = self.access.data;
         let start = output.end();
-        let protocol = session.protocol;
-        let sender = session.sender;
+        let protocol = session.protocol();
+        let sender = session.sender();
         let kind = timing::kind_of(session, spec);
         let has_script = spec.special == Special::Exec
-            && session.transaction.as_ref().is_some_and(|transaction| transaction.has_script());
+            && session.transaction().is_some_and(|transaction| transaction.has_script());
         // A forwarded request may follow a write of the same client that is not committed here yet.
         let visibility = match place.is_writer || output.is_held() || sender != Sender::Client {
             true => Visibility::Uncommitted,
@@ -114,9 +112,9 @@ impl Turn<'_> {
         // Both after the lock of the queue: other writes, or `SWAPDB`, may have run while this
         // command waited for it.
         self.access.reader.refresh_time();
-        self.access.select(session.database);
-        self.access.tally = session.waiting.tally;
-        session.client.last_command.store(spec.id.index() + 1, Ordering::Relaxed);
+        self.access.select(session.database());
+        self.access.tally = session.waiting().tally();
+        session.client().note_command(spec.id);
         if place.is_attempt {
             self.access.attempt.begin();
         }
@@ -130,7 +128,10 @@ impl Turn<'_> {
             }
             self.access.end_attempt();
         }
-        session.uses_elements |= std::mem::take(&mut self.access.has_found_collection);
+        if self.access.has_found_collection {
+            self.access.has_found_collection = false;
+            session.expect_elements();
+        }
     }
 
     /// Whether the request has met a corrupt record, and is woken after its repair.
@@ -144,7 +145,7 @@ impl Turn<'_> {
         if let Some(cluster) = &self.server.cluster
             && (spec.is_script() || matches!(spec.entry().1, Handler::Data(_)))
             && let Some(repair) =
-                corruption::repair(self.server, error, session.waiting.count_repair())
+                corruption::repair(self.server, error, session.waiting_mut().count_repair())
         {
             self.server.jobs.retry_after_task(&cluster.runtime, self.worker(), session, repair);
             return true;
@@ -157,7 +158,7 @@ impl Turn<'_> {
     fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
         output.truncate(start);
         self.unit.discard();
-        session.waiting.tally = self.access.tally.for_next_run();
+        session.waiting_mut().note_undone_run(self.access.tally);
     }
 
     #[cold]
@@ -177,8 +178,8 @@ fn provide(needs: Needs, session: &mut Session) -> Wait {
     match needs {
         Needs::Records => return Wait::Disk,
         // A request without further attempts leaves its worker, if it can.
-        Needs::BlockingReads | Needs::OtherThread => session.waiting.end_attempts(),
-        Needs::RecordsLock => session.waiting.reads_elements = true,
+        Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
+        Needs::RecordsLock => session.waiting_mut().require_records_lock(),
         Needs::NextTurn => {}
     }
     Wait::Until(clock::monotonic())

@@ -34,10 +34,10 @@ pub(super) fn lacks_keys(
 ) -> bool {
     let is_found_by_attempt =
         !spec.needs_lock() && is_repeatable_command(spec) && spec.keys(&args).nth(1).is_none();
-    if is_found_by_attempt || session.waiting.has_fetched_enough() {
+    if is_found_by_attempt || session.waiting().has_fetched_enough() {
         return false;
     }
-    access.select(session.database);
+    access.select(session.database());
     let mut left = MAX_REQUESTED;
     request_keys(&access.reader, spec, args, &mut left);
     if spec.special == Special::Exec {
@@ -61,10 +61,10 @@ fn request_keys(reader: &Reader<'_>, spec: &Spec, args: Args<'_>, left: &mut usi
 #[cold]
 pub(super) fn may_attempt(session: &Session, spec: &'static Registered) -> bool {
     let is_repeatable = match spec.special {
-        Special::Exec => session.transaction.as_ref().is_some_and(transaction::is_repeatable),
+        Special::Exec => session.transaction().is_some_and(transaction::is_repeatable),
         _ => spec.is_script() || is_repeatable_command(spec),
     };
-    is_repeatable && !session.waiting.has_fetched_enough()
+    is_repeatable && !session.waiting().has_fetched_enough()
 }
 
 /// Whether a command has no effect but its reply and its writes.

@@ -12,12 +12,12 @@ use super::route::{POLL_INTERVAL, Route, RoutedRequest, wait};
 impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.
     pub(super) fn may_follow(&self) -> bool {
-        self.session.reads != ReadFrom::Leader
+        self.session.reads() != ReadFrom::Leader
             // The cursor is valid only on its node, and the next call may reach another one.
-            && (self.session.reads != ReadFrom::Local || self.spec.full_name != "scan")
-            && self.session.transaction.is_none()
+            && (self.session.reads() != ReadFrom::Local || self.spec.full_name != "scan")
+            && !self.session.is_in_transaction()
             // The replica may lack a write from before the `WATCH`.
-            && !self.session.watched.is_remote()
+            && !self.session.watched().is_remote()
             && !self.spec.waits_for_keys()
             && self.spec.flags.contains(Flags::READONLY)
     }
@@ -27,13 +27,13 @@ impl RoutedRequest<'_, '_> {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
         };
-        let most = match self.session.reads {
+        let most = match self.session.reads() {
             ReadFrom::Replicas { max_staleness: Some(most) } => most,
             _ => self.server.config.current().replica_max_staleness.0,
         };
         let local = cluster.shards.of(shard);
         let fresh = local.age().is_some_and(|age| age <= most);
-        if fresh || self.session.waiting.take_confirmation(shard) {
+        if fresh || self.session.waiting_mut().take_confirmation(shard) {
             return Route::Here(NeededLeadership::None);
         }
         let waited = wait(&self.server.data, self.session);
@@ -45,7 +45,7 @@ impl RoutedRequest<'_, '_> {
             return Route::Refused(error);
         }
         let catching_up = cluster.catch_up(shard);
-        let confirmation = self.session.waiting.request_confirmation(shard);
+        let confirmation = self.session.waiting_mut().request_confirmation(shard);
         let work = async move {
             match catching_up.await {
                 true => confirmation.give(),

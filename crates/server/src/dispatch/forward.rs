@@ -70,16 +70,14 @@ impl RoutedRequest<'_, '_> {
         let kind = kind_of(self.session, self.spec);
         let mut forwarded = self.of_client(&portable(&self.server.scripting, self.args));
         if self.spec.special == Special::Exec {
-            let queue = self.session.transaction.take().unwrap_or_default();
-            self.session.set_transaction(None);
+            let queue = self.session.end_transaction().unwrap_or_default();
             let queued = queue
                 .commands()
                 .map(|(_, queued)| portable(&self.server.scripting, queued).packed());
             forwarded = forwarded.after_queueing(queued);
         }
         if self.spec.special == Special::HimportSet
-            && let Some(fieldset) =
-                self.args.get(3).and_then(|name| self.session.fieldsets.get(name))
+            && let Some(fieldset) = self.args.get(3).and_then(|name| self.session.fieldset(name))
         {
             // Only this node knows what the client has prepared.
             forwarded = forwarded.after([fieldset.request().iter().collect::<Words>().packed()]);
@@ -87,20 +85,21 @@ impl RoutedRequest<'_, '_> {
         if self.spec.waits_for_keys() {
             return self.forward_waiting(shard, forwarded);
         }
-        self.session.forwarded = self.turn.awaited(self.session, kind);
+        let awaited = self.turn.awaited(self.session, kind);
+        self.session.begin_forwarding(awaited);
         let server = Arc::clone(self.server);
         match self.spec.special {
             Special::Watch => {
-                let earlier = match self.session.watched.take_ticket() {
+                let earlier = match self.session.watched().take_ticket() {
                     Some(ticket) => EarlierWatch::Parked(ticket),
-                    None if self.session.watched.is_empty() => EarlierWatch::Nothing,
+                    None if self.session.watched().is_empty() => EarlierWatch::Nothing,
                     None => EarlierWatch::Lost,
                 };
                 let remote = self.session.watch_remotely(self.args.from(1), QueueId::of(shard));
                 self.reply_later(forward_watch(server, shard, forwarded, (earlier, remote)))
             }
-            Special::Exec if !self.session.watched.is_empty() => {
-                let ticket = self.session.watched.take_ticket();
+            Special::Exec if !self.session.watched().is_empty() => {
+                let ticket = self.session.watched().take_ticket();
                 self.turn.unwatch(self.session);
                 self.reply_later(forward_watched(server, shard, forwarded, ticket))
             }
@@ -116,7 +115,7 @@ impl RoutedRequest<'_, '_> {
     }
 
     fn reply_unless_left(&self, answer: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
-        let client = Arc::clone(&self.session.client);
+        let client = Arc::clone(self.session.client());
         self.reply_later(async move {
             tokio::select! {
                 reply = answer => reply,
@@ -129,7 +128,8 @@ impl RoutedRequest<'_, '_> {
         let forwarded = self.of_client(&self.args.iter().collect());
         let words = OwnedRequest::copy(self.args);
         let answer = KeyspaceRequest::run(Arc::clone(self.server), command, words, forwarded);
-        self.session.forwarded = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        self.session.begin_forwarding(awaited);
         match command {
             // It must not end half done.
             KeyspaceCommand::Flush => self.reply_later(answer),
@@ -149,21 +149,22 @@ impl RoutedRequest<'_, '_> {
             (self.of_client(&self.args.iter().take(1).chain(own).collect()), part)
         };
         let (forwarded, protocol) =
-            (parts.into_iter().map(request).collect(), self.session.protocol);
+            (parts.into_iter().map(request).collect(), self.session.protocol());
         let (server, joining) =
             (Arc::clone(self.server), joining(self.spec).unwrap_or(Joining::Sum));
-        self.session.forwarded = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        self.session.begin_forwarding(awaited);
         self.reply_later(gather(server, forwarded, joining, protocol))
     }
 
     /// A request with the user, the protocol and the database of this client.
     fn of_client(&self, request: &Words) -> ForwardedRequests {
         let harm = if self.spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice };
-        let (user, session) = (self.session.login.last_seen(), &*self.session);
+        let (user, session) = (self.session.user(), &*self.session);
         ForwardedRequests::of_client(
             user.name(),
-            session.protocol,
-            session.database,
+            session.protocol(),
+            session.database(),
             harm,
             request.packed(),
         )
@@ -200,7 +201,7 @@ fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
 }
 
 async fn has_left(client: &Client) {
-    while !client.flags.killed.load(Ordering::Relaxed) {
+    while !client.flags().killed.load(Ordering::Relaxed) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

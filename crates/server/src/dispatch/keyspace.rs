@@ -23,11 +23,11 @@ impl RoutedRequest<'_, '_> {
         }
         // A scan ends as it has begun, also on another connection of a pool.
         let cursor = self.args.get(1).filter(|_| command == KeyspaceCommand::Scan);
-        let expects_all = || self.session.client.flags.expects_all_shards(&self.server.data);
+        let expects_all = || self.session.client().flags().expects_all_shards(&self.server.data);
         if !cursor.and_then(is_cursor_of_cluster).unwrap_or_else(expects_all) {
             return None;
         }
-        Some(match self.session.transaction {
+        Some(match self.session.transaction() {
             Some(_) => Route::Refused(NEEDS_ALL_SHARDS),
             None => Route::Scatter(Fanout::AllShards(command)),
         })

@@ -98,7 +98,7 @@ impl Turn<'_> {
         let state = self.access.queue(queue_id);
         let locks = state.locks();
         if locks.are_held() && is_locked_out(locks, session, spec, args) {
-            if !locks.are_busy() || session.sender.is_trusted() {
+            if !locks.are_busy() || session.sender().is_trusted() {
                 return Err(Obstacle::Lock { changes: data.lock_changes() }.into());
             }
             self.access.release_queue();
@@ -153,12 +153,12 @@ impl Turn<'_> {
     /// The queue of a transaction's keys, or else of the watched keys.
     fn queue_of_transaction(&self, session: &Session) -> QueueId {
         let write_queues = &self.server.data.write_queues;
-        let watched = || session.watched.iter().next().map(|(_, key, _)| key);
+        let watched = || session.watched().iter().next().map(|(_, key, _)| key);
         let queue_id =
             write_queues.queue_by(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
             // A transaction that is refused may have keys in several queues.
-            session.transaction.as_ref().is_none_or(|transaction| transaction.has_errors)
+            session.transaction().is_none_or(|transaction| transaction.has_errors())
                 || session.queued_keys().iter().all(|key| write_queues.queue_of(key) == queue_id),
             "all keys of a transaction are in one queue"
         );

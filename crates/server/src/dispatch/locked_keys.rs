@@ -19,7 +19,7 @@ pub(super) fn is_locked_out(
 ) -> bool {
     // Requests with many arguments take a lock themselves on another thread, and so does `FLUSHALL`. They
     // wait here only for a lock of all keys.
-    let transaction = session.transaction.as_ref().filter(|_| spec.special == Special::Exec);
+    let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
     let Some(transaction) = transaction else {
         let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };
         return locks.delay(keys);

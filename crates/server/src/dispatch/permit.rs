@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
-use aryavarth_acl::{Attempt, LogContext};
 use aryavarth_connections::net::Output;
-use aryavarth_connections::session::{LoginState, ReplyMode, Session, Transaction};
+use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -22,8 +22,8 @@ impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.
     #[inline]
     pub(super) fn paused(&self, session: &Session, spec: &Registered) -> Option<Duration> {
-        let until = self.server.clients.pause.until(|| session.may_write(spec))?;
-        let is_exempt = session.sender.is_trusted()
+        let until = self.server.clients.pause().until(|| session.may_write(spec))?;
+        let is_exempt = session.sender().is_trusted()
             || matches!(spec.special, Special::ClientUnpause | Special::ClientPause);
         (!is_exempt).then_some(until)
     }
@@ -36,10 +36,10 @@ impl Turn<'_> {
         spec: &Spec,
         args: Args<'_>,
     ) -> CommandResult {
-        let may_run_anything = session.sender == Sender::Client
-            && session.login_state == LoginState::Done
-            && session.transaction.is_none()
-            && session.login.user(&self.server.acl).is_some_and(|user| user.is_unrestricted());
+        let may_run_anything = session.sender() == Sender::Client
+            && !session.needs_login()
+            && !session.is_in_transaction()
+            && session.refresh_user(&self.server.acl).is_some_and(|user| user.is_unrestricted());
         if may_run_anything { Ok(()) } else { self.check_permission(session, spec, args) }
     }
 
@@ -50,43 +50,40 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> CommandResult {
         let is_step = || {
-            session.sender == Sender::Node && matches!(spec.full_name, "replacedata" | "ft._part")
-                || spec.full_name == "info" && session.client.flags.part().is_some()
+            session.sender() == Sender::Node && matches!(spec.full_name, "replacedata" | "ft._part")
+                || spec.full_name == "info" && session.client().flags().part().is_some()
         };
-        if matches!(session.sender, Sender::ForwardingNode | Sender::Node) && !is_step() {
+        if matches!(session.sender(), Sender::ForwardingNode | Sender::Node) && !is_step() {
             check_forwardable(spec)?;
         }
-        if session.sender == Sender::Server {
+        if session.sender() == Sender::Server {
             spec.check_replayable().map_err(CommandError::new)?;
         }
-        if session.sender.is_trusted() {
+        if session.sender().is_trusted() {
             return Ok(());
         }
-        if session.login_state == LoginState::Needed {
+        if session.needs_login() {
             if spec.flags.contains(Flags::NOAUTH) {
                 return Ok(());
             }
-            if !session.needs_no_login(&self.server.acl) {
+            if !session.log_in_without_password(&self.server.acl) {
                 return Err(CommandError::text("NOAUTH Authentication required."));
             }
-            session.login_state = LoginState::Done;
         }
-        let Some(user) = session.login.user(&self.server.acl) else {
-            session.closing = true;
+        if session.refresh_user(&self.server.acl).is_none() {
+            session.close();
             return Err(CommandError::text("NOPERM The user was deleted; log in again"));
-        };
-        let selected = session.transaction.as_ref().and_then(|queued| queued.selected);
-        user.permits(spec, &args, selected.unwrap_or(session.database)).map_err(|denial| {
-            let is_queued = session.transaction.is_some();
+        }
+        session.user().permits(spec, &args, session.next_database()).map_err(|denial| {
+            let is_queued = session.is_in_transaction();
             let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
             denial::record(&self.server.acl, session, (spec, args), denial, context)
         })?;
-        if let Some(queued) = &mut session.transaction
-            && spec.full_name == "select"
-        {
+        if session.is_in_transaction() && spec.full_name == "select" {
             let number = args.get(1).and_then(integer::parse_i64);
-            queued.selected =
-                number.and_then(|it| self.server.data.databases.find(it)).or(selected);
+            if let Some(database) = number.and_then(|it| self.server.data.databases.find(it)) {
+                session.select_in_transaction(database);
+            }
         }
         Ok(())
     }
@@ -100,23 +97,15 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> Option<Duration> {
         let (user, password) = credentials(spec, args)?;
-        let attempt = Attempt { address: session.client.origin.address(), user, password };
-        let is_right = || self.server.acl.authenticate(user, password).is_ok();
-        self.server.acl.failed_logins.wait(&attempt, self.began, &mut session.login_error, is_right)
+        session.delay_login(&self.server.acl, user, password, self.began)
     }
 
     /// Checks the commands that the client has queued, before its transaction is forwarded.
     pub(super) fn permit_queued(&self, session: &mut Session) -> CommandResult {
-        let Some(queued) = session.transaction.replace(Transaction::default()) else {
-            session.transaction = None;
-            return Ok(());
-        };
-        let outcome = queued.commands().try_for_each(|(spec, args)| {
+        session.check_queued(|session, spec, args| {
             check_forwardable(spec)?;
             self.permit(session, spec, args)
-        });
-        session.transaction = Some(queued);
-        outcome
+        })
     }
 
     /// Answers an unknown or invalid request. Disconnects a browser without an answer: a web page
@@ -129,12 +118,12 @@ impl Turn<'_> {
         error: &CommandError,
     ) -> Flow {
         if [&b"post"[..], b"host:"].iter().any(|word| name.eq_ignore_ascii_case(word)) {
-            let client = session.client.id.0;
+            let client = session.client().id().0;
             tracing::warn!(
                 client,
                 "connection closed: it sends HTTP, possibly an attack by a web page"
             );
-            session.closing = true;
+            session.close();
             return Flow::Next;
         }
         let spec = match error {
@@ -145,12 +134,12 @@ impl Turn<'_> {
             self.stats.unknown();
         }
         // A load that skips this command keeps the other writes of its transaction.
-        let is_skipped = session.sender == Sender::Server
+        let is_skipped = session.sender() == Sender::Server
             && self.server.config.current().skip_unreadable == Switch::Yes;
-        let unharmed = session.transaction.take_if(|_| is_skipped);
+        let unharmed = if is_skipped { session.end_transaction() } else { None };
         self.reject(session, output, spec, error);
-        if unharmed.is_some() {
-            session.transaction = unharmed;
+        if let Some(transaction) = unharmed {
+            session.resume_transaction(transaction);
         }
         Flow::Next
     }
@@ -193,13 +182,11 @@ impl Turn<'_> {
         };
         let error = aborted.as_ref().unwrap_or(error);
         let is_multi = spec.is_some_and(|spec| spec.special == Special::Multi);
-        if is_multi && session.sender != Sender::Client {
+        if is_multi && session.sender() != Sender::Client {
             // The whole transaction was forwarded. Its commands follow, and must not run alone.
-            session.set_transaction(Some(Transaction::default()));
+            session.begin_transaction();
         }
-        if let Some(transaction) = &mut session.transaction {
-            transaction.has_errors = true;
-        }
+        session.fail_transaction();
         if let Some(spec) = spec {
             self.stats.command(spec.id).reject();
         }
@@ -207,9 +194,9 @@ impl Turn<'_> {
         if error.may_retry() {
             output.note_retry();
         }
-        if session.replies == ReplyMode::On {
+        if session.wants_reply() {
             let start = output.end();
-            Reply::new(output.buffer(), session.protocol).error(&error.to_string());
+            Reply::new(output.buffer(), session.protocol()).error(&error.to_string());
             output.replied(start, None);
         }
     }

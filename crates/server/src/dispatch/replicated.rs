@@ -15,8 +15,8 @@ use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::{Clustered, clock};
 use aryavarth_connections::net::tunnel::Owner;
+use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::Handover;
-use aryavarth_connections::session::{Session, Tie};
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::CommandError;
 use aryavarth_replication::{Timeout, Timing};
@@ -60,9 +60,9 @@ fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
-    let has_chosen_node = matches!(session.reads, ReadFrom::Replicas { .. });
+    let has_chosen_node = matches!(session.reads(), ReadFrom::Replicas { .. });
     match spec.full_name {
-        "exec" if session.transaction.as_ref().is_some_and(|it| !it.has_errors) => Need::Data,
+        "exec" if session.transaction().is_some_and(|it| !it.has_errors()) => Need::Data,
         "swapdb" => Need::Data,
         "dumpdata" | "replconf" | "sync" | "psync" => Need::Leader,
         name if name.starts_with("cluster|") => Need::Operation,
@@ -98,7 +98,7 @@ impl<'s> Router<'s> {
     /// Where a command runs. All keys count as keys of one slot.
     pub fn locate(&self, session: &mut Session, spec: &Registered, args: Args<'_>) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.tie.term().is_some_and(|term| !leadership.continues(term)) {
+        if session.tied_term().is_some_and(|term| !leadership.continues(term)) {
             return KeyLocation::Decided(close(session));
         }
         let need = need(&self.server.scripting, session, spec);
@@ -108,14 +108,14 @@ impl<'s> Router<'s> {
         if let Err(error) = self.check_mode(session) {
             return KeyLocation::Decided(Route::Refused(error));
         }
-        if !matches!(session.tie, Tie::Served(_))
+        if !session.has_used_leader()
             && let Some(term) = leadership.term()
         {
-            session.tie = Tie::Served(term);
+            session.use_leader(term);
         }
-        match (need, session.tie) {
-            (Need::Data, _) => KeyLocation::Slot(SHARD, Slot::of(b"")),
-            (_, Tie::Served(_)) => KeyLocation::Nowhere,
+        match need {
+            Need::Data => KeyLocation::Slot(SHARD, Slot::of(b"")),
+            _ if session.has_used_leader() => KeyLocation::Nowhere,
             _ => KeyLocation::Decided(match leadership.other_leader() {
                 Some(leader) => self.pass_on(session, leader),
                 None => wait(&self.server.data, session),
@@ -131,14 +131,13 @@ impl<'s> Router<'s> {
         need: Need,
     ) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.is_tunnelled && spec.full_name == "shutdown" {
+        if session.is_tunnelled() && spec.full_name == "shutdown" {
             return KeyLocation::Decided(Route::Refused(SHUTDOWN_IN_TUNNEL));
         }
-        session.tie = match (session.tie, need) {
-            (Tie::None | Tie::Greeted(_), Need::Operation) => Tie::Operator,
-            (Tie::None, _) => leadership.term().map_or(Tie::None, Tie::Greeted),
-            (tie, _) => tie,
-        };
+        match need {
+            Need::Operation => session.operate_cluster(),
+            _ => session.greet(|| leadership.term()),
+        }
         // The leader may have users that this node lacks: newer ones, or those of its own file.
         if matches!(spec.special, Special::Auth | Special::Hello)
             && let Some(leader) = leadership.other_leader()
@@ -151,7 +150,7 @@ impl<'s> Router<'s> {
 
     /// Fails unless one shard has all keys. The node is about to stop if the cluster is sharded.
     fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
-        if matches!(session.tie, Tie::Served(_)) && self.cluster.shards.slots().splits() == 0 {
+        if session.has_used_leader() && self.cluster.shards.slots().splits() == 0 {
             return Ok(());
         }
         match self.cluster.views.newest().topology.as_ref().map(|topology| topology.mode()) {
@@ -163,18 +162,14 @@ impl<'s> Router<'s> {
 
     /// Passes the connection on to the leader, from the current request on.
     pub fn pass_on(&self, session: &mut Session, leader: NodeId) -> Route {
-        // The leader would not get this state.
-        let has_state = session.receiver.is_some()
-            || session.transaction.is_some()
-            || !session.watched.is_empty();
-        if has_state || session.tie.term().is_some() {
+        if !session.can_be_handed_over() {
             return close(session);
         }
         let Router { server, cluster, replicated } = self;
         let link = replicated.to_leader.link(cluster, replicated, &server.workers, leader);
-        let owner = Owner::of(&session.client);
-        session.tunnel = link.and_then(|link| link.open(owner, &Handover::encode(session)));
-        if session.tunnel.is_some() {
+        let owner = Owner::of(session.client());
+        if let Some(tunnel) = link.and_then(|link| link.open(owner, &Handover::encode(session))) {
+            session.enter_tunnel(tunnel);
             Route::Later(Wait::Tunnel)
         } else {
             wait(&self.server.data, session)
@@ -186,20 +181,17 @@ impl<'s> Router<'s> {
 /// that the client looks for another node.
 pub(super) fn without_leader(timing: Timing, session: &mut Session) -> Route {
     let now = clock::monotonic();
-    if session
-        .waiting
-        .since
-        .is_some_and(|since| now.saturating_sub(since) < timing.of(LEADER_TIMEOUT))
-    {
+    let waited = session.waiting().time_without_leader(now);
+    if waited.is_some_and(|waited| waited < timing.of(LEADER_TIMEOUT)) {
         return Route::Later(Wait::Until(now + POLL_INTERVAL));
     }
-    session.closing = true;
+    session.close();
     Route::Refused(NO_LEADER)
 }
 
 /// Closes a connection without running its request. Clients of Sentinel then look for the new leader;
 /// some of them repeat an error for ever.
 fn close(session: &mut Session) -> Route {
-    session.closing = true;
+    session.close();
     Route::Later(Wait::Until(clock::monotonic()))
 }

@@ -3,7 +3,7 @@
 
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_connections::net::Output;
-use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Kind, Outcome};
 use aryavarth_resp::Args;
 use aryavarth_write_path::BatchId;
@@ -25,7 +25,7 @@ impl Turn<'_> {
         ran: Ran,
     ) -> Flow {
         let Ran { start, depends, outcome, kind, .. } = ran;
-        if session.replies != ReplyMode::On && !spec.subscribes {
+        if !session.wants_reply() && !spec.subscribes {
             output.truncate(start);
         }
         self.hold_reply(output, start, depends);

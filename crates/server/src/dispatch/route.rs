@@ -122,11 +122,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Decides where a command runs in a cluster.
     fn route(&mut self) -> Route {
         #[cfg(feature = "simulated-cluster")]
-        if let Some(needed) = self.session.waiting.delayed.take() {
+        if let Some(needed) = self.session.waiting_mut().end_delay() {
             return Route::Here(needed);
         }
         if self.server.is_starting()
-            && self.session.sender == Sender::Client
+            && self.session.sender() == Sender::Client
             && !self.spec.flags.contains(Flags::LOADING)
         {
             return Route::Refused(LOADING);
@@ -145,7 +145,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     self.turn.access.source = Source::Follower;
                     let reads_several = self.spec.keys(&self.args).nth(1).is_some()
                         || reads_often(self.spec)
-                        || self.session.waiting.reads_elements;
+                        || self.session.waiting().needs_records_lock();
                     match reads_several {
                         true => self.lock_replica((shard, slot)),
                         false => Route::Here(NeededLeadership::None),
@@ -163,7 +163,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             route => route,
         };
         if !matches!(route, Route::Later(_)) {
-            self.session.waiting.since = None;
+            self.session.waiting_mut().end_wait_for_leader();
         }
         #[cfg(feature = "simulated-cluster")]
         let route = self.delay_read(route);
@@ -173,7 +173,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// The router of a replicated server, for its clients. Requests of nodes are routed as in any cluster.
     #[inline]
     fn router(&self) -> Option<Router<'s>> {
-        Router::of(self.server).filter(|_| self.session.sender == Sender::Client)
+        Router::of(self.server).filter(|_| self.session.sender() == Sender::Client)
     }
 
     /// Number of splits of shards, as far as this node knows.
@@ -187,12 +187,12 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let Route::Here(needed @ NeededLeadership::Of(..)) = route else { return route };
         let Some(host) = aryavarth_replication::simulation::Host::current() else { return route };
         if self.spec.needs_lock()
-            || self.session.transaction.is_some()
+            || self.session.is_in_transaction()
             || !host.random().is_multiple_of(8)
         {
             return route;
         }
-        self.session.waiting.delayed = Some(needed);
+        self.session.waiting_mut().delay(needed);
         let longest = if host.random().is_multiple_of(4) { 600 } else { 5 };
         let span = Duration::from_millis(host.random() % longest);
         Route::Later(Wait::Until(clock::monotonic() + span))
@@ -217,13 +217,13 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             };
         }
         if self.spec.special == Special::Exec
-            && self.session.transaction.as_ref().is_none_or(|it| it.has_errors)
+            && self.session.transaction().is_none_or(|it| it.has_errors())
         {
             // It is refused in any case.
             return Ok(KeyLocation::Nowhere);
         }
         let (queued, watched) = match self.spec.special {
-            Special::Exec => (self.session.queued_keys(), Some(&self.session.watched)),
+            Special::Exec => (self.session.queued_keys(), Some(self.session.watched())),
             _ => (Vec::new(), None),
         };
         let keys = self.spec.key_names(&self.args).chain(queued);
@@ -240,11 +240,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if watched().any(|slot| map.owner_of(slot) != shard) {
             return Err(CROSS_SLOT);
         }
-        let by_shard = self.forwards() || self.session.sender != Sender::Client;
+        let by_shard = self.forwards() || self.session.sender() != Sender::Client;
         if slots.all(|slot| slot == first || (by_shard && map.owner_of(slot) == shard)) {
             return Ok(KeyLocation::Slot(shard, first));
         }
-        let alone = self.session.transaction.is_none();
+        let alone = !self.session.is_in_transaction();
         let parts = (by_shard && alone).then(|| parts(self.spec, self.args, map)).flatten();
         parts.map(KeyLocation::Shards).ok_or(CROSS_SLOT)
     }
@@ -253,14 +253,14 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// answer for now.
     fn misses_keys(&self) -> bool {
         let is_of_leaders =
-            self.session.reads == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
+            self.session.reads() == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
         let is_about_all = match self.spec.special {
             Special::Exec => self.session.queued().any(|(it, _)| it.is_about_all_keys),
-            _ => self.session.transaction.is_none() && self.spec.is_about_all_keys,
+            _ => !self.session.is_in_transaction() && self.spec.is_about_all_keys,
         };
         is_about_all
             // The node that asks for a part checks its shards.
-            && self.session.client.flags.part().is_none()
+            && self.session.client().flags().part().is_none()
             && is_of_leaders
             && (Scope::is_hindered(&self.server.data)
                 || Scope::is_advertised_wrongly(&self.server.data))
@@ -268,15 +268,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Whether commands of this session are forwarded.
     pub(super) fn forwards(&self) -> bool {
-        (self.server.config.hot().routing() == Routing::Forward || self.session.is_console)
-            && self.session.sender == Sender::Client
+        (self.server.config.hot().routing() == Routing::Forward || self.session.is_console())
+            && self.session.sender() == Sender::Client
             && self.server.replicated.is_none()
     }
 
     /// Whether a command is only queued, as its transaction is forwarded as a whole. This node
     /// refuses `WATCH` then: the leader does not know of the transaction yet.
     fn is_for_later(&self) -> bool {
-        self.session.transaction.is_some()
+        self.session.is_in_transaction()
             && (!self.spec.runs_in_multi || self.spec.special == Special::Watch)
             && self.forwards()
     }
@@ -299,7 +299,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     self.spec.special == Special::Exec || self.spec.flags.contains(Flags::READONLY);
                 if reads
                     && self.server.config.hot().reads() == Reads::ReadIndex
-                    && !self.session.waiting.take_confirmation(shard)
+                    && !self.session.waiting_mut().take_confirmation(shard)
                 {
                     return self.ask_majority(shard);
                 }
@@ -375,7 +375,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let Some(group) = cluster.shards.of(shard).group() else {
             return wait(&self.server.data, self.session);
         };
-        let confirmation = self.session.waiting.request_confirmation(shard);
+        let confirmation = self.session.waiting_mut().request_confirmation(shard);
         let work = async move {
             if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
                 confirmation.give();
@@ -394,12 +394,11 @@ fn reads_often(spec: &Registered) -> bool {
 /// Retries the command soon, or refuses it after [`LEADER_TIMEOUT`]. Refuses it at once if its
 /// transaction has failed already: otherwise each command of a pipeline would wait that long.
 pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
-    if session.transaction.as_ref().is_some_and(|transaction| transaction.has_errors) {
+    if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return Route::Refused(LEADERLESS);
     }
     let now = clock::monotonic();
-    let since = *session.waiting.since.get_or_insert(now);
-    match now.saturating_sub(since) < data.timing().of(LEADER_TIMEOUT) {
+    match session.waiting_mut().wait_for_leader(now) < data.timing().of(LEADER_TIMEOUT) {
         true => Route::Later(Wait::Until(now + POLL_INTERVAL)),
         false => Route::Refused(LEADERLESS),
     }

@@ -14,7 +14,7 @@ use aryavarth_acl::LogContext;
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::{JobDone, Message, has_peer_left};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::key_wait::{KeyWait, WaitingSession};
+use aryavarth_connections::session::key_wait::WaitingSession;
 use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_data::error::{CommandError, LONG_REPLY};
 use aryavarth_data::handles::access::Source;
@@ -75,9 +75,7 @@ impl Turn<'_> {
                 self.note_deadline(queue_id, keyspace, key);
             }
         }
-        session.client.blocked.begin();
-        let memory = waiter.memory();
-        session.key_wait = Some(KeyWait { queue_id, waiter, needed, memory });
+        session.begin_key_wait(queue_id, waiter, needed);
         until
     }
 
@@ -101,7 +99,7 @@ impl Turn<'_> {
         spec: &'static Registered,
         args: Args<'_>,
     ) -> bool {
-        let keyspace = self.server.data.databases.keyspace(session.database).number();
+        let keyspace = self.server.data.databases.keyspace(session.database()).number();
         let Some(state) = self.access.locked_queue() else { return false };
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
@@ -163,10 +161,10 @@ impl Turn<'_> {
             };
             // The worker of a client that has left removes it from the line soon. It may not know yet
             // that the connection is closed. The client would lose what its command takes.
-            let client = &WaitingSession::of(&waiter).client;
-            let may_answer = client.blocked.is_on()
-                && !client.flags.killed.load(Ordering::Relaxed)
-                && !has_peer_left(client.fd);
+            let client = WaitingSession::of(&waiter).client();
+            let may_answer = client.is_blocked()
+                && !client.flags().killed.load(Ordering::Relaxed)
+                && !has_peer_left(client.fd());
             if may_answer && is_locked_out(self.access.queue(queue_id), &waiter) {
                 self.access.queue(queue_id).waiters().postpone(written);
             } else if may_answer
@@ -239,7 +237,7 @@ impl Turn<'_> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
-        let mut reply = server.data.reply(&mut bytes, cx.session.protocol, cx.session.sender);
+        let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
         let mut result = match refusal {
             Some(error) => Err(error),
             None => cx.call(args, &mut reply),
@@ -258,7 +256,7 @@ impl Turn<'_> {
         if result.is_ok() && matches!(after, After::Keys(_)) {
             return Served::No;
         }
-        if has_peer_left(session.client.fd) || !session.client.blocked.end() {
+        if has_peer_left(session.client().fd()) || !session.client().unblock() {
             // The client has left, or the wait has ended: it would not get what was popped.
             self.access.queue(queue_id).roll_back(savepoint);
             return Served::Yes;
@@ -271,16 +269,16 @@ impl Turn<'_> {
             let text = error.to_string();
             self.stats.error(&text);
             bytes.clear();
-            Reply::new(&mut bytes, session.protocol).error(&text);
+            Reply::new(&mut bytes, session.protocol()).error(&text);
         }
         self.access.queue(queue_id).waiters().remove(waiter);
         self.note_served(&session, waiter.sent.as_ref().map_or(args, OwnedRequest::args));
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
         }
-        let client = &session.client;
-        if let Some(worker) = self.server.workers.all().get(client.worker) {
-            let (client, reply, unfinished) = (client.id, bytes, None);
+        let client = session.client();
+        if let Some(worker) = self.server.workers.all().get(client.worker()) {
+            let (client, reply, unfinished) = (client.id(), bytes, None);
             let done = JobDone { client, reply, depends, unfinished, may_retry };
             worker.send(Message::Done(done));
         }

@@ -23,7 +23,7 @@ use crate::server::Server;
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
     if body == RECALL {
         for client in server.clients.all() {
-            if matches!(client.origin, Origin::Node(node) if node == from) {
+            if matches!(*client.origin(), Origin::Node(node) if node == from) {
                 server.workers.unblock(&client, UnblockReply::Stopping);
             }
         }
@@ -111,13 +111,13 @@ impl AcceptedCall {
 
     pub fn prepare(self, session: &mut Session) {
         if let Some(scope) = self.state.scope {
-            session.client.flags.limit_to(*scope);
+            session.client().flags().limit_to(*scope);
         }
         if let Some(watch) = self.watch {
             watch.resume(session);
         }
         if let Some(number) = self.state.parking {
-            session.watched.park_as(number);
+            session.park_watch_as(number);
         }
     }
 }

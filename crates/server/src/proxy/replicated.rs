@@ -92,7 +92,7 @@ impl Replicated {
     /// `None` if the client of `session` is connected to the leader.
     pub fn followed(&self, session: &Session) -> Option<Followed> {
         self.followed_by_node().or_else(|| {
-            session.is_tunnelled.then(|| self.following(self.leadership.views.newest().myself))
+            session.is_tunnelled().then(|| self.following(self.leadership.views.newest().myself))
         })
     }
 

@@ -42,7 +42,7 @@ pub(crate) fn send(
     }
     start_transfer(server, client, move |server, client, mut to| {
         let _guard = guard;
-        let id = client.id.0;
+        let id = client.id().0;
         to.next = before.into_bytes();
         let sent = write_rdb(server, &mut to, content).and_then(|keys| {
             to.write_all(after.as_bytes())?;
@@ -109,7 +109,7 @@ impl Pieces<'_> {
     }
 
     fn wake_worker(&self) {
-        self.server.workers.all()[self.client.worker].send(Message::Refill(self.client.id));
+        self.server.workers.all()[self.client.worker()].send(Message::Refill(self.client.id()));
     }
 }
 

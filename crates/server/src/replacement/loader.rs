@@ -112,13 +112,7 @@ impl<'s> Loader<'s> {
     }
 
     fn add_entry(&self, entry: Entry) -> CommandResult {
-        let mut entries = self.staging.catalog.lock();
-        // Each master of a Redis Cluster sends all libraries.
-        if !entries.contains(&entry) {
-            check_size(entries.iter().chain([&entry]))?;
-            entries.push(entry);
-        }
-        Ok(())
+        self.staging.add_entry(entry, |others, entry| check_size(others.iter().chain([entry])))
     }
 
     /// Whether enough commands wait for a [`flush`](Loader::flush).

@@ -34,7 +34,7 @@ pub(super) struct Mark {
 
 impl Mark {
     pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
-        Mark { id: staging.id, phase, owner: this_node(cluster), catalog: Vec::new() }
+        Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Vec::new() }
     }
 
     /// The mark as far as this node knows it. `None` unless a replacement is running.

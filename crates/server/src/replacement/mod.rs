@@ -21,7 +21,6 @@ pub(crate) mod step;
 pub(crate) mod supervisor;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::Clustered;
@@ -118,7 +117,7 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     if staging.has_ended() {
         return Err(ENDED);
     }
-    if !staging.parts.lock().bytes.is_empty() {
+    if staging.parts_length() > 0 {
         return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
     }
     let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
@@ -141,9 +140,8 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 /// the records of the change stream.
 fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
-    let recorded = if is_recorded_here { staging.bytes.load(Ordering::Relaxed) } else { 0 };
-    let (needed, free) =
-        (staging.longest.load(Ordering::Relaxed) + recorded, data.store.space()?.free);
+    let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
+    let (needed, free) = (staging.longest_command() + recorded, data.store.space()?.free);
     if needed <= free {
         return Ok(());
     }
@@ -155,7 +153,7 @@ fn check_room(data: &Data, staging: &Staging) -> CommandResult {
 
 fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
-    for entry in staging.catalog.lock().iter() {
+    for entry in staging.entries().iter() {
         match catalog.add(config, entry, IfExists::Replace) {
             Err(error) if config.current().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped: a library or an index");
@@ -184,7 +182,7 @@ pub(crate) fn await_discarded(server: &Server) {
 
 /// Waits until clients are served as usual. Returns false if the server stops first.
 fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) -> bool {
-    let is_running = |mark: Mark| mark.id == staging.id && mark.phase != Phase::Discarding;
+    let is_running = |mark: Mark| mark.id == staging.id() && mark.phase != Phase::Discarding;
     while mark::observe(server).is_some_and(is_running) {
         heartbeat();
         if server.data.shutdown.is_requested_within(TICK) {

@@ -106,7 +106,7 @@ fn is_abandoned(
     mark: &Mark,
 ) -> bool {
     if mark.owner == mark::this_node(cluster) {
-        let claimed = loading.claimed().filter(|staging| staging.id == mark.id);
+        let claimed = loading.claimed().filter(|staging| staging.id() == mark.id);
         return claimed.is_none_or(|staging| end_if_silent(config, &staging));
     }
     let Some(cluster) = cluster.filter(|_| runs_steps(cluster)) else {
@@ -120,8 +120,7 @@ fn is_abandoned(
 /// Ends the replacement of a client that has sent nothing for `repl-timeout`, as all other clients can only read.
 fn end_if_silent(config: &LiveConfig, staging: &Staging) -> bool {
     let timeout = config.current().repl_timeout.duration();
-    let is_late = |since: Duration| clock::monotonic() > since + timeout;
-    if staging.idle_since.lock().is_some_and(is_late) {
+    if staging.is_idle_for(timeout, clock::monotonic()) {
         tracing::warn!(
             seconds = timeout.as_secs(),
             "restore timed out: its client is silent for longer than repl-timeout"

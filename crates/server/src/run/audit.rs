@@ -45,28 +45,28 @@ const MAX_BYTES: usize = 128;
 #[cold]
 pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Outcome) {
     let command = cx.spec.full_name;
-    if cx.session.sender.is_trusted() || !AUDITED.contains(&command) {
+    if cx.session.sender().is_trusted() || !AUDITED.contains(&command) {
         return;
     }
-    let client = &cx.session.client;
+    let client = cx.session.client();
     let change = Change {
         command,
         arguments: arguments(command, args),
         user: client.names().user.clone(),
-        address: client.origin.peer(),
-        client: client.id,
+        address: client.origin().peer(),
+        client: client.id(),
     };
     match std::mem::replace(&mut cx.after, After::Nothing) {
         After::Job(job) => {
             cx.after = After::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
-                server.diagnostics.event_log.change(&change, Outcome::from(&result));
+                server.diagnostics.event_log().change(&change, Outcome::from(&result));
                 result
             }));
         }
         after => {
             cx.after = after;
-            cx.server().diagnostics.event_log.change(&change, outcome);
+            cx.server().diagnostics.event_log().change(&change, outcome);
         }
     }
 }

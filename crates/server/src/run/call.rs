@@ -3,7 +3,6 @@
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
-use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, Needs, WRONG_LENGTH};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::copies::{OVERHEAD, own_copies};
@@ -48,7 +47,7 @@ impl ServerContext<'_, '_> {
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         // An earlier part may have been `SELECT`.
-        self.turn.access.select(self.session.database);
+        self.turn.access.select(self.session.database());
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut part =
             ServerContext::new(&mut *self.turn, &mut *self.session, entry, self.call.queue_id, how);
@@ -72,14 +71,15 @@ impl ServerContext<'_, '_> {
     #[inline]
     pub(crate) fn run(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         self.turn.access.begin_command(self.mode);
-        if self.session.receiver.is_some() {
+        if self.session.is_receiver() {
             observers::remember_reads(self, args);
         }
-        if self.turn.server.notifier.monitors.are_any() {
+        if self.turn.server.notifier.monitors().are_any() {
             observers::show_script(self, args);
         }
         let start = reply.buffer().len();
-        let is_usual = args.len() <= MAX_ARGUMENTS_ON_WORKER && self.session.waiting.fetches == 0;
+        let is_usual =
+            args.len() <= MAX_ARGUMENTS_ON_WORKER && !self.session.waiting().has_fetched();
         let mut result =
             if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
         if self.turn.access.attempt.has_missed() {
@@ -95,15 +95,15 @@ impl ServerContext<'_, '_> {
             result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
-            let (client, command) = (self.session.client.id.0, self.spec.full_name);
+            let (client, command) = (self.session.client().id().0, self.spec.full_name);
             tracing::error!(client, command, "closed: a stored value is malformed");
-            self.session.closing = true;
+            self.session.close();
             result = Err(WRONG_LENGTH);
         }
-        if self.session.receiver.is_some() {
+        if self.session.is_receiver() {
             observers::end_exception(self);
         }
-        if self.turn.server.notifier.monitors.are_any() {
+        if self.turn.server.notifier.monitors().are_any() {
             observers::show(self, args);
         }
         if self.spec.flags.contains(Flags::ADMIN) {
@@ -143,7 +143,7 @@ impl ServerContext<'_, '_> {
     /// Calls a command that has many arguments or has missed records, here or on another thread.
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let waiting = &self.session.waiting;
+        let waiting = self.session.waiting();
         let needs_no_session = matches!(self.handler, Handler::Data(_))
             && !self.spec.changes_session()
             && !self.spec.is_about_all_keys;
@@ -161,7 +161,7 @@ impl ServerContext<'_, '_> {
     /// As [`call`](ServerContext::call), and counts the lists and tables that a command makes of its arguments.
     #[cold]
     pub(crate) fn call_long(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let mut charge = self.server().data.charge(self.session.sender);
+        let mut charge = self.server().data.charge(self.session.sender());
         // As for the copies of a long write.
         let is_free = self.server().config.hot().clients_memory().is_some();
         match is_free || charge.take(args.len() * OVERHEAD) {
@@ -187,7 +187,7 @@ impl ServerContext<'_, '_> {
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
         // A subscription has a reply for each channel. `EXEC` contains replies that were checked.
         let has_several = self.spec.subscribes || self.spec.special == Special::Exec;
-        let is_dropped = self.session.overflows || self.session.replies != ReplyMode::On;
+        let is_dropped = self.session.has_overflowed() || !self.session.wants_reply();
         reply.is_empty() || has_several || is_dropped || is_one_reply(reply)
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn check_as_admitted(
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<(), Denial> {
-    session.login.last_seen().permits(spec, &args, session.database)
+    session.user().permits(spec, &args, session.database())
 }
 
 /// Checks a command against the current permissions. The user may have been changed or deleted.
@@ -25,7 +25,8 @@ pub(crate) fn check(
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<(), Denial> {
-    session.login.user(acl).ok_or(Denial::Command)?.permits(spec, &args, session.database)
+    session.refresh_user(acl).ok_or(Denial::Command)?;
+    session.user().permits(spec, &args, session.database())
 }
 
 /// Records a denied request in `ACL LOG`. Returns the error reply.
@@ -36,8 +37,8 @@ pub(crate) fn record(
     denial: Denial,
     context: LogContext,
 ) -> CommandError {
-    let user = session.login.last_seen();
-    let line = session.client.line(acl.commands);
+    let user = session.user();
+    let line = session.client().line(acl.commands);
     let event = LogEvent {
         reason: denial.reason(),
         context,
@@ -47,7 +48,7 @@ pub(crate) fn record(
     };
     acl.log().record(&event, clock::wall_millis());
     tracing::debug!(
-        client = session.client.id.0,
+        client = session.client().id().0,
         user = String::from_utf8_lossy(user.name()).into_owned(),
         command = spec.full_name,
         reason = denial.reason().name(),

@@ -10,19 +10,18 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::{KeyspaceNumber, Snapshot, Term, WriteBatch};
-use aryavarth_acl::Login;
 use aryavarth_acl::spec::Spec;
 use aryavarth_cluster::Clustered;
-use aryavarth_connections::clients::{Client, Receiver, TrackingMode};
 use aryavarth_connections::net::ColdReads;
 use aryavarth_connections::session::Session;
+use aryavarth_connections::session::detached::DetachedSession;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::tally::Tally;
 use aryavarth_data::memory::Held;
 use aryavarth_data::write_lock::WriteLock;
-use aryavarth_data::{Data, ReadFrom, Sender};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_values::elements::CollectionId;
@@ -46,16 +45,11 @@ pub(crate) struct Detached {
     source: Source,
     /// The number of splits of shards when the commands began.
     splits: u32,
-    client: Arc<Client>,
-    login: Login,
-    sender: Sender,
+    session: DetachedSession,
     /// The database that the commands begin with.
     pub database: Database,
-    reads: ReadFrom,
     /// What the commands read instead of the newest state.
     pub snapshot: Option<Snapshot>,
-    /// How the client tracks the keys that it reads.
-    tracking: Option<TrackingMode>,
     tally: Cell<Tally>,
 }
 
@@ -97,14 +91,10 @@ impl Detached {
             term: cx.queue().term(),
             source: cx.turn.access.source,
             splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
-            client: Arc::clone(&cx.session.client),
-            login: cx.session.login.clone(),
-            sender: cx.session.sender,
-            database: cx.session.database,
-            reads: cx.session.reads,
+            session: DetachedSession::new(cx.session),
+            database: cx.session.database(),
             snapshot: None,
             tally: Cell::new(cx.turn.access.tally),
-            tracking: cx.session.receiver.as_ref().and_then(|receiver| receiver.tracking),
         }
     }
 
@@ -115,16 +105,7 @@ impl Detached {
         mode: Mode,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, Finished) {
-        let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
-        (session.sender, session.reads) = (self.sender, self.reads);
-        session.select(self.database);
-        session.receiver = self
-            .tracking
-            .map(|mode| Box::new(Receiver { tracking: Some(mode), ..Receiver::default() }));
-        let done = self.run_in(server, &mut session, mode, work);
-        // The connection still has its own database.
-        session.select(self.database);
-        done
+        self.session.run(|session| self.run_in(server, session, mode, work))
     }
 
     /// As [`run`](Detached::run), in the session that the connection has lent.
@@ -144,9 +125,14 @@ impl Detached {
             private.lock().lead(term);
         }
         let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
-        let mut turn =
-            Turn::new(server, server.stats.of_scripts(), self.sender, &cold_reads, &touched);
-        turn.unit = Unit::on_own_thread(server.data.charge(self.sender));
+        let mut turn = Turn::new(
+            server,
+            server.stats.of_scripts(),
+            self.session.sender(),
+            &cold_reads,
+            &touched,
+        );
+        turn.unit = Unit::on_own_thread(server.data.charge(self.session.sender()));
         turn.access.use_private_queue(&private);
         turn.access.tally = self.tally.get().for_next_run();
         turn.access.source = self.source;

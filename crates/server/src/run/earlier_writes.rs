@@ -51,7 +51,7 @@ impl EarlierWrites {
             data: Arc::clone(&cx.server().data),
             sync_queue: Arc::clone(&cx.server().log.sync_queue),
             feed: Arc::clone(&cx.server().primary.feed),
-            client: Arc::downgrade(&cx.session.client),
+            client: Arc::downgrade(cx.session.client()),
             replicas,
             until: longest.map(|longest| clock::monotonic() + longest),
         }

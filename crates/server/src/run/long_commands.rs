@@ -56,11 +56,11 @@ pub(crate) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let is_unparsed =
-        cx.session.waiting.has_fetched_enough() || cx.data().work().has_many_arguments(args);
+        cx.session.waiting().has_fetched_enough() || cx.data().work().has_many_arguments(args);
     let reads = &cx.turn.access.element_reads;
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
-        replies: cx.session.replies,
+        replies: cx.session.reply_mode(),
         detached: Detached::of(cx),
         request: OwnedRequest::copy(args),
     };
@@ -186,8 +186,8 @@ impl LongCommand {
         reply: &mut Reply<'_>,
     ) -> Result<Option<Job>, CommandError> {
         let args = self.request.args();
-        cx.session.replies = self.replies;
-        if cx.session.receiver.is_some() {
+        cx.session.switch_replies(self.replies);
+        if cx.session.is_receiver() {
             observers::remember_reads(cx, args);
         }
         cx.call_long(args, reply)?;

@@ -15,10 +15,12 @@ const MAX_SAMPLED_KEYS: usize = 16;
 #[cold]
 pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let session = &cx.session;
-    if !session.sender.is_trusted() && !session.is_console && !cx.spec.flags.contains(Flags::PUBSUB)
+    if !session.sender().is_trusted()
+        && !session.is_console()
+        && !cx.spec.flags.contains(Flags::PUBSUB)
     {
         let keys = cx.spec.key_names(&args).take(MAX_SAMPLED_KEYS);
-        cx.turn.stats.used_keys(session.database, keys);
+        cx.turn.stats.used_keys(session.database(), keys);
     }
 }
 
@@ -44,8 +46,8 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
     // What workers cannot deliver in time is not shown.
-    if !cx.session.sender.is_trusted() && !cx.server().notifier.is_congested() {
-        cx.turn.unit.show(notifier, notifier.monitors.show(&cx.session.client, caller, args));
+    if !cx.session.sender().is_trusted() && !cx.server().notifier.is_congested() {
+        cx.turn.unit.show(notifier, notifier.monitors().show(cx.session.client(), caller, args));
     }
 }
 
@@ -54,24 +56,20 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 #[cold]
 pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let spec = cx.spec;
-    let Some(mode) = cx.session.receiver.as_ref().and_then(|it| it.tracking) else { return };
+    let Some(mode) = cx.session.tracking() else { return };
     if mode.remembers() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty() {
         let server = cx.server();
-        let (client, most) = (cx.session.client.id, server.config.hot().tracked_keys());
+        let (client, most) = (cx.session.client().id(), server.config.hot().tracked_keys());
         let keys = spec.key_names(&args);
-        server.notifier.send(server.notifier.tracking.remember(client, keys, most));
+        server.notifier.send(server.notifier.tracking().remember(client, keys, most));
     }
 }
 
 /// Ends the effect of `CLIENT CACHING`, which is for one command or one transaction.
 #[cold]
 pub(crate) fn end_exception(cx: &mut ServerContext<'_, '_>) {
-    let is_over = cx.mode == Mode::Single && cx.session.transaction.is_none();
-    if is_over
-        && !cx.spec.full_name.starts_with("client|")
-        && let Some(receiver) = &mut cx.session.receiver
-        && let Some(mode) = &mut receiver.tracking
-    {
-        mode.is_exception = false;
+    let is_over = cx.mode == Mode::Single && !cx.session.is_in_transaction();
+    if is_over && !cx.spec.full_name.starts_with("client|") {
+        cx.session.end_caching_exception();
     }
 }

@@ -115,7 +115,7 @@ impl Program {
             return Err(MAY_WRITE);
         }
         let ignores_limit = flags.contains(Flags::ALLOW_OOM) || flags.contains(Flags::NO_WRITES);
-        if !ignores_limit && cx.server().data.limit.refuses_scripts_of(cx.session.sender) {
+        if !ignores_limit && cx.server().data.limit.refuses_scripts_of(cx.session.sender()) {
             return Err(OUT_OF_MEMORY);
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Invocation<'_> {
         if !cx.turn.unit.is_on_worker() {
             return self.run_killable(cx, reply);
         }
-        if cx.session.waiting.has_fetched_enough()
+        if cx.session.waiting().has_fetched_enough()
             || matches!(program, Program::Script(script) if is_long(script))
         {
             return Err(Needs::OtherThread.into());
@@ -191,7 +191,7 @@ impl Invocation<'_> {
         self.program.prepare(config)?;
         cx.data().see_uncommitted();
         cx.atomically(reply, |cx, reply| {
-            let database = cx.session.database;
+            let database = cx.session.database();
             let mut host = ScriptHost::new(cx, self, running);
             let outcome = self.program.run(config, (self.args, self.keys), &mut host, reply)?;
             let result = host.finish(outcome);

@@ -12,7 +12,7 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::Output;
-use aryavarth_connections::session::{ReplyMode, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::diagnostics::slow_command;
 use aryavarth_connections::stats::latency::slow_words;
 use aryavarth_connections::stats::{Awaited, Kind, Outcome, Unfinished};
@@ -40,7 +40,7 @@ impl Turn<'_> {
     /// The request that is evaluated, if a client of this node waits for its reply.
     pub(crate) fn awaited(&self, session: &Session, kind: Option<Kind>) -> Option<Awaited> {
         // A forwarded request is counted by the node that its client is connected to.
-        let is_awaited = session.sender == Sender::Client && session.replies == ReplyMode::On;
+        let is_awaited = session.sender() == Sender::Client && session.wants_reply();
         kind.filter(|_| is_awaited).map(|kind| Awaited { kind, read_at: self.read_at })
     }
 
@@ -55,7 +55,7 @@ impl Turn<'_> {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
-        let slow = || may_be_slow.then(|| slow_command(&session.client, slow_words(args)));
+        let slow = || may_be_slow.then(|| slow_command(session.client(), slow_words(args)));
         self.server.diagnostics.note_time(took, slow);
     }
 
@@ -75,7 +75,7 @@ impl Turn<'_> {
         let server = self.server;
         server
             .diagnostics
-            .note_time(took, || Some(slow_command(&session.client, slow_words(args))));
+            .note_time(took, || Some(slow_command(session.client(), slow_words(args))));
     }
 
     /// The same for a write whose reply waits for the log: `SLOWLOG` shows that wait once it is
@@ -105,7 +105,7 @@ impl Turn<'_> {
         let (began, _) = self.end_of_run();
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
             && self.server.config.hot().slow_from().is_some();
-        let slow = may_be_slow.then(|| slow_command(&session.client, slow_words(args)));
+        let slow = may_be_slow.then(|| slow_command(session.client(), slow_words(args)));
         let awaited = self.awaited(session, kind);
         Unfinished { command: spec.id, began, awaited, outcome, slow }
     }

@@ -11,8 +11,6 @@
 mod long;
 mod role_change;
 
-use std::sync::atomic::Ordering;
-
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_acl::spec::{Spec, Special};
@@ -48,26 +46,25 @@ pub(crate) fn watch(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (database, keyspace) = (cx.turn.access.database, cx.turn.access.keyspace.number());
-    let passed = cx.session.waiting.watched;
+    let passed = cx.session.waiting().passed_by_watch();
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
-            cx.session.waiting.watched = number;
+            cx.session.waiting_mut().interrupt_watch(number);
             return Err(Needs::NextTurn.into());
         }
-        if cx.session.watched.contains(database, key)
+        if cx.session.watched().contains(database, key)
             || (number > 0 && planted::later_keys_are_not_watched())
         {
             continue;
         }
-        let flag = cx.session.watch_flag.clone();
+        let flag = cx.session.watch_flag().clone();
         // From here on, writes raise the flag. What is read next can only be newer.
         cx.queue().watch(keyspace, key, &flag);
         let expiry = cx.data().expiry(key);
         // A key that cannot be read stays watched.
         let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
         let watched = Watched { queue_id: cx.call.queue_id, expires_at };
-        cx.session.watched.insert(database, key, watched);
-        cx.session.client.watched.store(cx.session.watched.len(), Ordering::Relaxed);
+        cx.session.watch(database, key, watched);
         expiry?;
     }
     reply.ok();
@@ -82,21 +79,21 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     // It was begun before the server became a replica.
-    if let Err(error) = cx.server().check_writable(cx.session.sender)
+    if let Err(error) = cx.server().check_writable(cx.session.sender())
         && transaction.has(Flags::WRITE)
     {
         forget_watched(cx);
         return Err(error);
     }
     if cx.server().lacks_replicas()
-        && !cx.session.sender.is_trusted()
+        && !cx.session.sender().is_trusted()
         && transaction.has(Flags::WRITE)
     {
         forget_watched(cx);
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
-    let keeps_missing = cx.session.waiting.has_fetched_enough() && long::is_movable(&transaction);
-    if !transaction.has_errors
+    let keeps_missing = cx.session.waiting().has_fetched_enough() && long::is_movable(&transaction);
+    if !transaction.has_errors()
         && (keeps_missing
             || is_long(&transaction)
             || uses_indexes(&transaction)
@@ -104,19 +101,19 @@ pub(crate) fn run(
     {
         return long::start(cx, transaction, resolver, reply);
     }
-    if !transaction.has_errors && transaction.may_write() {
+    if !transaction.has_errors() && transaction.may_write() {
         // Before the watched keys are checked: they change if the log refuses earlier writes.
-        cx.data().limits().make_room_for(transaction.memory);
+        cx.data().limits().make_room_for(transaction.memory());
     }
-    let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
+    let (watched, flag) = (cx.session.watched(), cx.session.watch_flag());
     let are_unchanged =
         are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script() || cx.turn.access.attempt.is_running();
-    if are_unchanged && !transaction.has_errors && may_run_again {
+    if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
     }
     forget_watched(cx);
-    if transaction.has_errors {
+    if transaction.has_errors() {
         return Err(DISCARDED);
     }
     if !are_unchanged {
@@ -147,7 +144,7 @@ fn try_on_worker(
         Err(CommandError::Again(Needs::OtherThread)) => {
             return long::start(cx, transaction, resolver, reply);
         }
-        Err(CommandError::Again(_)) => cx.session.set_transaction(Some(transaction)),
+        Err(CommandError::Again(_)) => cx.session.resume_transaction(transaction),
         _ => forget_watched(cx),
     }
     result
@@ -204,9 +201,9 @@ fn run_each(
 ) -> CommandResult {
     check_keys(cx, transaction)?;
     // Many short writes are copied like one long request, and count as in `charge_request`.
-    let mut copies = cx.server().data.charge(cx.session.sender);
+    let mut copies = cx.server().data.charge(cx.session.sender());
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
-    let bytes = transaction.memory + arguments * OVERHEAD;
+    let bytes = transaction.memory() + arguments * OVERHEAD;
     if bytes > LONG_WRITE
         && transaction.may_write()
         && cx.server().config.hot().clients_memory().is_none()
@@ -231,7 +228,7 @@ fn run_each(
         let result = cx.time_part(entry.0, args, |cx| {
             // The permissions may have changed since the command was queued.
             let permitted = match may_have_changed_users {
-                _ if cx.session.sender.is_trusted() => Ok(()),
+                _ if cx.session.sender().is_trusted() => Ok(()),
                 true => denial::check(&cx.server().acl, cx.session, entry.0, args),
                 false => denial::check_as_admitted(cx.session, entry.0, args),
             };
@@ -256,7 +253,7 @@ fn run_each(
 fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
     match error {
         // A file or a source has acknowledged the other writes. The replay reports this error.
-        CommandError::Limit(_) => !session.sender.is_trusted(),
+        CommandError::Limit(_) => !session.sender().is_trusted(),
         // A corrupt record must not hide the other keys from a reader.
         CommandError::Store(_) => transaction.may_write(),
         error => error.undoes_unit(),
@@ -279,7 +276,7 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
     if !transaction.may_write() {
         return Ok(());
     }
-    let mut database = cx.session.database;
+    let mut database = cx.session.database();
     for (spec, args) in transaction.commands() {
         if spec.special == Special::Select {
             // A wrong number changes nothing.
@@ -301,7 +298,7 @@ pub(crate) fn aborted(why: &str) -> CommandError {
 
 /// Ends a transaction whose `EXEC` was refused.
 pub(crate) fn abort(session: &mut Session, server: &Server) {
-    session.set_transaction(None);
+    session.end_transaction();
     server.unwatch(session.take_watched());
 }
 
@@ -350,13 +347,13 @@ fn deny(
 }
 
 pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
-    if !cx.session.watched.is_empty() {
+    if !cx.session.watched().is_empty() {
         cx.turn.unwatch(cx.session);
     }
 }
 
 /// Discards the transaction and the watched keys of a session that `RESET` resets.
 pub(crate) fn abandon(cx: &mut ServerContext<'_, '_>) {
-    cx.session.set_transaction(None);
+    cx.session.end_transaction();
     forget_watched(cx);
 }

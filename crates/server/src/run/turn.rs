@@ -50,7 +50,7 @@ impl<'s> Turn<'s> {
         };
         Turn {
             server,
-            access: DataAccess::new(&server.data, sender, clock, &stats.lookups),
+            access: DataAccess::new(&server.data, sender, clock, stats.lookups()),
             worker,
             touched,
             stats,
@@ -80,10 +80,10 @@ impl<'s> Turn<'s> {
     /// Takes the misses of this thread, for a fetch after which the same request runs again.
     #[cold]
     pub(crate) fn take_misses(&self, session: &mut Session) -> Misses {
-        if session.waiting.fetches == 0 {
+        if !session.waiting().has_fetched() {
             self.stats.waited_for_disk();
         }
-        session.waiting.fetches += 1;
+        session.waiting_mut().note_fetch();
         self.cold_reads.missed(self.began);
         Misses::take()
     }

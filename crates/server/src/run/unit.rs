@@ -178,7 +178,7 @@ impl ServerContext<'_, '_> {
         let replied = reply.buffer().len();
         let effects = self.turn.unit.effects.len();
         let memory = self.turn.unit.memory.taken();
-        let database = self.session.database;
+        let database = self.session.database();
         let depends = self.call.depends;
         // The commands must not replace earlier writes of the batch: that could not be undone.
         self.call.first_own = savepoint.operations;
@@ -191,7 +191,7 @@ impl ServerContext<'_, '_> {
             reply.buffer().truncate(replied);
             self.turn.unit.effects.truncate(effects);
             // A subscription stays, and so does its memory.
-            if self.session.receiver.is_none() {
+            if !self.session.is_receiver() {
                 self.turn.unit.memory.shrink_to(memory);
             }
             self.session.select(database);

@@ -24,13 +24,13 @@ pub(crate) fn delays_until(
 ) -> Option<Duration> {
     let now = clock::monotonic();
     // The replication stream is never slowed: a primary disconnects a replica that lags.
-    if session.sender.is_trusted()
-        || session.database != Database::FIRST
+    if session.sender().is_trusted()
+        || session.database() != Database::FIRST
         || now.saturating_sub(read_at) >= LONGEST_DELAY
     {
         return None;
     }
-    let transaction = session.transaction.as_ref().filter(|_| spec.special == Special::Exec);
+    let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
     let keys: Vec<&[u8]> = match transaction {
         Some(queued) => {
             let first_keys = queued.commands().take(COMPARED_KEYS);

@@ -29,17 +29,17 @@ pub(crate) fn call_of(
     // A transaction or script runs in its own turn, so `read_at` is its start.
     let delays_since = if holds_keys { cx.turn.read_at } else { began };
     // The part of another node's search runs on one of the few threads for all jobs.
-    let always_delays = holds_keys || cx.session.sender == Sender::Node;
+    let always_delays = holds_keys || cx.session.sender() == Sender::Node;
     let access = &cx.turn.access;
     let is_replicated = data.cluster.is_some() && !data.is_sharded();
     let mut call = Call {
         client: Arc::clone(cx.session.caller().flags),
-        sender: cx.session.sender,
+        sender: cx.session.sender(),
         clock: access.clock,
         earlier: Vec::new(),
         uncommitted: Uncommitted::default(),
         shard: (is_replicated && access.records_lock.is_none()).then_some(queue_id),
-        is_loading: (cx.session.sender != Sender::Server).then(|| cx.server().loading.flag()),
+        is_loading: (cx.session.sender() != Sender::Server).then(|| cx.server().loading.flag()),
         began,
         delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),
         delays_since,

@@ -29,8 +29,8 @@ pub(crate) struct Permissions {
 
 impl Permissions {
     pub fn of(cx: &ServerContext<'_, '_>) -> Permissions {
-        let is_limited = !cx.session.sender.is_trusted();
-        let user = is_limited.then(|| Arc::clone(cx.session.login.last_seen()));
+        let is_limited = !cx.session.sender().is_trusted();
+        let user = is_limited.then(|| Arc::clone(cx.session.user()));
         Permissions { user, spec: cx.spec, commands: cx.server().acl.commands }
     }
 
@@ -125,7 +125,7 @@ impl Permissions {
 
 /// Fails unless the connection may search an index.
 pub(crate) fn check_access(cx: &ServerContext<'_, '_>, definition: &Definition) -> CommandResult {
-    if cx.session.database != Database::FIRST {
+    if cx.session.database() != Database::FIRST {
         return Err(OTHER_DATABASE);
     }
     Permissions::of(cx).check_read(definition)

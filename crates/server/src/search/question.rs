@@ -49,7 +49,7 @@ pub(crate) fn ask(
 ) -> CommandResult {
     // For the copy of the request, and for its parsed form.
     let bytes = 4 * args.bytes() + args.len() * OVERHEAD;
-    if !cx.server().data.charge(cx.session.sender).take(bytes) {
+    if !cx.server().data.charge(cx.session.sender()).take(bytes) {
         return Err(NO_MEMORY);
     }
     let memory = cx.server().data.memory.hold(bytes);

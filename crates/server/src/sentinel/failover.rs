@@ -58,7 +58,7 @@ impl Failovers {
             (Arc::clone(&self.server), Arc::clone(node), Arc::clone(&pending));
         tasks::begin(node.handle(), async move {
             let done = hand_over(&own, &member, from).await;
-            server.diagnostics.event_log.change(&change, Outcome::from(&done));
+            server.diagnostics.event_log().change(&change, Outcome::from(&done));
             result.get_or_init(|| done);
         });
         Ok(pending)

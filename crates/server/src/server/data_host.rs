@@ -34,7 +34,7 @@ impl Host for DataHost {
     }
 
     fn note_own_write(&self, client: ClientId, key: &[u8]) {
-        self.notifier.tracking.note_own_write(client, key);
+        self.notifier.tracking().note_own_write(client, key);
     }
 
     fn wake_workers(&self) {

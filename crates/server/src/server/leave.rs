@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use aryavarth_connections::clients::Kind;
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_write_path::{QueueGuard, QueueId, WatchFlag};
@@ -21,14 +20,12 @@ impl Server {
     pub(crate) fn leave(&self, session: &mut Session) {
         session.end_loan();
         self.unwatch(session.take_watched());
-        if let Some(transaction) = session.transaction.take() {
+        if let Some(transaction) = session.end_transaction() {
             self.discard(transaction);
         }
-        let Some(receiver) = session.receiver.take() else { return };
-        let client = Arc::clone(&session.client);
-        let subscriptions = Kind::ALL.map(|kind| receiver.subscriptions.len(kind));
-        let tracked = receiver.tracking.map_or(0, |_| self.notifier.tracking.key_count());
-        if subscriptions.iter().sum::<usize>() + tracked <= AT_ONCE {
+        let Some(receiver) = session.take_receiver() else { return };
+        let client = Arc::clone(session.client());
+        if self.notifier.entries_of(&receiver) <= AT_ONCE {
             return self.notifier.end_receiver(&client, &receiver);
         }
         self.jobs.run_in_background(Box::new(move |server| {

@@ -45,7 +45,7 @@ impl Server {
         let is_user = |name: &str| names.iter().any(|known| String::from_utf8_lossy(known) == name);
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
-            if orphan && Some(client.id) != spared {
+            if orphan && Some(client.id()) != spared {
                 self.workers.kill(&client);
             }
         }

@@ -11,8 +11,8 @@ use aryavarth_connections::net::handle::{Message, WorkerHandle};
 use aryavarth_connections::net::listener::Listener;
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::net::tunnel::{Owner, Tunnel};
+use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::Handover;
-use aryavarth_connections::session::{Session, Tie};
 use aryavarth_data::ReadFrom;
 use aryavarth_resp::Reply;
 use aryavarth_settings::ReplicaReads;
@@ -114,9 +114,8 @@ impl Connections {
             return;
         };
         let Connection { socket, session, .. } = &mut self.slab[token];
-        handover.apply(session, login);
-        (session.tie, session.reads) = (Tie::Served(term), ReadFrom::Leader);
-        let owner = Owner::of(&session.client);
+        handover.apply(session, login, term);
+        let owner = Owner::of(session.client());
         if let Socket::Tunnel(tunnel) = socket {
             tunnel.set_owner(owner);
         }
@@ -150,18 +149,20 @@ impl Connections {
         let choice = IdChoice { kept, node: self.server.data.replicated_node() };
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
         let mut session = Session::new(client, self.server.acl.default_login());
-        session.closing = closing;
-        if let Origin::Server(database) = session.client.origin {
+        if closing {
+            session.close();
+        }
+        if let Origin::Server(database) = *session.client().origin() {
             session.serve_server();
             session.select(database);
         }
         if self.server.replicated.is_some()
             && self.server.config.current().replica_reads == ReplicaReads::Local
-            && !matches!(session.client.origin, Origin::Node(_))
+            && !matches!(session.client().origin(), Origin::Node(_))
         {
-            session.reads = ReadFrom::Local;
+            session.read_from(ReadFrom::Local);
         }
-        self.tokens.insert(session.client.id, token);
+        self.tokens.insert(session.client().id(), token);
         let entry = self.slab.insert(Connection::new(socket, session));
         assert_eq!(entry, token, "nothing was inserted in between");
         self.slab[token].log_begin();

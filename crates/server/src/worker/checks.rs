@@ -21,7 +21,7 @@ impl Connections {
         let auth_timeout = self.server.config.current().auth_timeout.above_zero();
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         for token in tokens {
-            if self.slab[token].session.tie.term().is_some_and(|tied| Some(tied) != term) {
+            if self.slab[token].session.tied_term().is_some_and(|tied| Some(tied) != term) {
                 self.slab[token].leave_leader();
                 self.list(token);
             }
@@ -37,11 +37,10 @@ impl Connections {
             let takes_too_much = connection.beyond_output_limit(&limits, now);
             let silent = !connection.output.is_held()
                 && !connection.is_listener()
-                && !connection.session.sender.is_trusted()
+                && !connection.session.sender().is_trusted()
                 && timeout.is_some_and(|timeout| connection.client().idle() >= timeout);
             let unknown = connection.is_unknown()
-                && auth_timeout
-                    .is_some_and(|limit| now.saturating_sub(connection.session.since) >= limit);
+                && auth_timeout.is_some_and(|limit| connection.session.age(now) >= limit);
             let left = connection.half_closed && connection.client().idle() >= GRACE;
             // The awaited event may never come, as with `WAIT`. A client that sends everything
             // before it reads gets this time.
@@ -50,15 +49,15 @@ impl Connections {
                 && connection.blocked_on != BlockedOn::Nothing
                 && connection.blocked_on != BlockedOn::Output
                 && connection.client().idle() >= grace;
-            let killed = connection.client().flags.killed.load(Ordering::Relaxed);
+            let killed = connection.client().flags().killed.load(Ordering::Relaxed);
             let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much
                 && !connection.ended
             {
                 note_output_limit(&self.server.clients, connection, why);
             }
-            let is_idle = connection.blocked_on == BlockedOn::Nothing
-                && connection.session.transfer.is_none();
+            let is_idle =
+                connection.blocked_on == BlockedOn::Nothing && !connection.session.has_transfer();
             let reasons = [
                 (takes_too_much.is_some(), "output buffer limit"),
                 (killed, "killed"),

@@ -2,13 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_connections::clients::{Client, Origin};
+use aryavarth_connections::net::Output;
 use aryavarth_connections::net::socket::{ShortRead, Socket};
-use aryavarth_connections::net::{Next, Output};
-use aryavarth_connections::session::{LoginState, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 use aryavarth_resp::Decoder;
 use aryavarth_settings::{Hot, OutputLimit};
@@ -142,7 +141,7 @@ impl Connection {
     }
 
     pub fn client(&self) -> &Arc<Client> {
-        &self.session.client
+        self.session.client()
     }
 
     /// Closes the connection at once. The first reason counts.
@@ -153,10 +152,10 @@ impl Connection {
 
     pub fn log_begin(&self) {
         let client = self.client();
-        if !matches!(client.origin, Origin::Node(_)) {
+        if !matches!(client.origin(), Origin::Node(_)) {
             tracing::debug!(
-                client = client.id.0,
-                address = client.origin.peer(),
+                client = client.id().0,
+                address = client.origin().peer(),
                 "client connected"
             );
         }
@@ -164,7 +163,7 @@ impl Connection {
 
     pub fn log_end(&self) {
         let client = self.client();
-        if matches!(client.origin, Origin::Node(_)) {
+        if matches!(client.origin(), Origin::Node(_)) {
             return;
         }
         let reason = match self.end_reason {
@@ -172,8 +171,8 @@ impl Connection {
             None if self.half_closed => "closed by the client",
             None => "closed by the server after the last reply",
         };
-        let address = client.origin.peer();
-        tracing::debug!(client = client.id.0, address, reason, "client disconnected");
+        let address = client.origin().peer();
+        tracing::debug!(client = client.id().0, address, reason, "client disconnected");
     }
 
     /// Reads into `into`, and updates `readable`.
@@ -202,7 +201,7 @@ impl Connection {
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Arrived::Nothing,
             Err(error) => {
-                let (client, address) = (self.client().id.0, self.client().origin.peer());
+                let (client, address) = (self.client().id().0, self.client().origin().peer());
                 if self.socket.is_handshaking() {
                     tracing::debug!(client, address, %error, "TLS handshake failed");
                     self.end("TLS handshake failed");
@@ -239,7 +238,7 @@ impl Connection {
     /// Returns the number of bytes; `None` if there are none, or no command waits.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
         let waits = matches!(self.blocked_on, BlockedOn::Keys(_));
-        if !waits || !self.readable || self.ended || self.session.sender != Sender::Client {
+        if !waits || !self.readable || self.ended || self.session.sender() != Sender::Client {
             return None;
         }
         let Arrived::Bytes(bytes) = self.read_more() else {
@@ -252,38 +251,28 @@ impl Connection {
 
     /// Appends more of the leader's replies, if the client has read most of the last ones.
     fn refill_from_tunnel(&mut self) {
-        while let Some(tunnel) = &self.session.tunnel
+        while self.session.tunnel().is_some()
             && self.output.pending() < REFILLED_BELOW
+            && let Some(piece) = self.session.next_from_tunnel()
         {
-            match tunnel.take() {
-                Next::Piece(piece) => self.output.append(piece),
-                Next::Later => return,
-                Next::End => (self.session.tunnel, self.session.closing) = (None, true),
-            }
+            self.output.append(piece);
         }
     }
 
     /// Appends more of the snapshot that the client receives, if it has read most of the last part.
     pub fn refill(&mut self) {
         self.refill_from_tunnel();
-        if self.half_closed && !self.session.closing {
+        if self.half_closed && !self.session.is_closing() {
             // A replica has left. Its stream has no end.
-            self.session.transfer = None;
+            self.session.end_transfer();
         }
-        let Some(transfer) = &self.session.transfer else { return };
-        while self.output.pending() < REFILLED_BELOW {
-            match transfer.next() {
-                Next::Piece(piece) => {
-                    let start = self.output.end();
-                    self.output.append(piece);
-                    self.output.replied(start, None);
-                }
-                Next::Later => return,
-                Next::End => {
-                    self.session.transfer = None;
-                    return;
-                }
-            }
+        while self.session.has_transfer()
+            && self.output.pending() < REFILLED_BELOW
+            && let Some(piece) = self.session.next_of_transfer()
+        {
+            let start = self.output.end();
+            self.output.append(piece);
+            self.output.replied(start, None);
         }
     }
 
@@ -306,7 +295,7 @@ impl Connection {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    tracing::debug!(client = self.client().id.0, %error, "cannot send");
+                    tracing::debug!(client = self.client().id().0, %error, "cannot send");
                     return self.end("connection lost");
                 }
             }
@@ -319,7 +308,7 @@ impl Connection {
 
     /// Whether the client may do nothing but listen to messages.
     pub fn is_listener(&self) -> bool {
-        self.session.receiver.as_ref().is_some_and(|receiver| receiver.is_listener())
+        self.session.is_listener()
     }
 
     /// The limits of its unsent replies.
@@ -339,7 +328,7 @@ impl Connection {
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
         // The reply of a running job needs the connection.
-        if self.blocked_on == BlockedOn::Job || self.session.sender.is_trusted() {
+        if self.blocked_on == BlockedOn::Job || self.session.sender().is_trusted() {
             return None;
         }
         if over_for.is_some_and(|time| time >= limit.soft_time()) {
@@ -351,10 +340,10 @@ impl Connection {
     /// How long the client has read nothing while its requests wait for that. Replies that wait for
     /// the disk do not count.
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
-        let sent = self.client().sent.load(Ordering::Relaxed);
+        let sent = self.client().traffic().sent;
         let same = self.stalled.filter(|stall| stall.sent == sent);
         let is_awaited = self.blocked_on == BlockedOn::Output
-            || self.session.transfer.is_some()
+            || self.session.has_transfer()
             || self.has_tunnel_ended();
         let waits = is_awaited && !self.writable;
         self.stalled = waits.then(|| same.unwrap_or(Stall { since: now, sent }));
@@ -374,7 +363,7 @@ impl Connection {
 
     /// Whether the client has yet to log in or to finish the TLS handshake.
     pub fn is_unknown(&self) -> bool {
-        self.session.login_state == LoginState::Needed || self.socket.is_handshaking()
+        self.session.needs_login() || self.socket.is_handshaking()
     }
 
     /// Frees what the decoder has kept of an earlier request with many words. It parses a short
@@ -389,9 +378,9 @@ impl Connection {
     #[cold]
     pub fn limit_unknown(&mut self) {
         self.shrink_decoder();
-        let was_reset = self.session.since != self.client().since;
-        let sent = self.client().sent.load(Ordering::Relaxed);
-        if self.session.is_tunnelled && !was_reset && sent > MAX_UNKNOWN_TUNNELLED {
+        let was_reset = self.session.was_reset();
+        let sent = self.client().traffic().sent;
+        if self.session.is_tunnelled() && !was_reset && sent > MAX_UNKNOWN_TUNNELLED {
             self.close_after_replies();
         }
     }
@@ -411,7 +400,7 @@ impl Connection {
     /// Frees the buffers and closes the connection.
     pub fn abandon(&mut self) {
         (self.input, self.output) = (Vec::new(), Output::default());
-        self.session.set_transaction(None);
+        self.session.end_transaction();
         self.blocked_on = BlockedOn::Nothing;
         self.end("killed");
     }
@@ -419,8 +408,8 @@ impl Connection {
     /// Drops requests that were not evaluated, and closes the connection after the last reply.
     pub fn close_after_replies(&mut self) {
         self.input = Vec::new();
-        self.session.set_transaction(None);
-        self.session.closing = true;
+        self.session.end_transaction();
+        self.session.close();
         self.blocked_on = BlockedOn::Nothing;
     }
 
@@ -432,16 +421,16 @@ impl Connection {
         self.peer_closed
             && match self.blocked_on {
                 BlockedOn::Pause(_) | BlockedOn::Leader => true,
-                BlockedOn::Keys(_) => self.client().blocked.end(),
+                BlockedOn::Keys(_) => self.client().unblock(),
                 // Otherwise wrong logins at the admin endpoint could use up `maxclients`.
-                BlockedOn::Until(_) | BlockedOn::Obstacle(_) => self.session.is_console,
+                BlockedOn::Until(_) | BlockedOn::Obstacle(_) => self.session.is_console(),
                 _ => false,
             }
     }
 
     /// Ends a wait for keys, so that the connection can be closed. Not if the reply is on the way.
     pub fn stop_waiting(&mut self) {
-        if matches!(self.blocked_on, BlockedOn::Keys(_)) && self.client().blocked.end() {
+        if matches!(self.blocked_on, BlockedOn::Keys(_)) && self.client().unblock() {
             self.blocked_on = BlockedOn::Nothing;
         }
     }
@@ -450,7 +439,8 @@ impl Connection {
     pub fn leave_leader(&mut self) {
         self.stop_waiting();
         // The stream of a replica never ends, so it is not waited for.
-        (self.session.closing, self.session.transfer) = (true, None);
+        self.session.end_transfer();
+        self.session.close();
         self.end_reason.get_or_insert("leader deposed");
     }
 
@@ -466,10 +456,10 @@ impl Connection {
             self.half_closed && self.blocked_on == BlockedOn::Nothing && !self.listed;
         let is_awaited =
             matches!(self.blocked_on, BlockedOn::Job | BlockedOn::Keys(_) | BlockedOn::Leader);
-        let closes = self.session.closing && !is_awaited;
+        let closes = self.session.is_closing() && !is_awaited;
         (closes || all_answered)
-            && self.session.transfer.is_none()
-            && self.session.tunnel.is_none()
+            && !self.session.has_transfer()
+            && self.session.tunnel().is_none()
             && self.output.pending() == 0
             && self.socket.holds_back() != Some(true)
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
-use aryavarth_connections::clients::{ClientId, Clients};
+use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent};
 use aryavarth_connections::net::WorkerHandle;
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::session::key_wait::KeyWait;
@@ -77,7 +77,9 @@ impl Connections {
     pub fn resume(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         (connection.blocked_on, connection.readable) = (BlockedOn::Nothing, true);
-        connection.held_invalidations.release(connection.session.protocol, &mut connection.output);
+        connection
+            .held_invalidations
+            .release(connection.session.protocol(), &mut connection.output);
         self.list(token);
     }
 
@@ -125,7 +127,7 @@ impl Connections {
     /// Sends the replies that may be sent `now`.
     pub fn send(&mut self, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
-        connection.output.release(&self.server.data.write_queues, connection.session.protocol);
+        connection.output.release(&self.server.data.write_queues, connection.session.protocol());
         connection.note_waits(&self.server.diagnostics, &self.server.stats, self.number, now);
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
@@ -139,7 +141,7 @@ impl Connections {
                 // A client that receives a large reply is not idle.
                 connection.client().touch(now);
             }
-            connection.client().sent.fetch_add(sent as u64, Ordering::Relaxed);
+            connection.client().note_sent(sent);
             self.server.stats.worker(self.number).sent(sent as u64);
             // The next round sends it.
             connection.refill();
@@ -150,14 +152,14 @@ impl Connections {
         self.update_memory(token);
         let connection = &mut self.slab[token];
         let pending = connection.output.pending();
-        connection.client().output.store(pending, Ordering::Relaxed);
+        connection.client().report_output(pending);
         if connection.output.is_held() && !std::mem::replace(&mut connection.awaits, true) {
             self.awaiting.push(token);
             self.handle.wake_on_completion();
         }
         let limits = connection.output_limit(self.server.config.hot());
         let overflows = limits.hard > 0 && pending as u64 > limits.hard;
-        if (overflows || connection.session.overflows) && !connection.ended {
+        if (overflows || connection.session.has_overflowed()) && !connection.ended {
             note_output_limit(&self.server.clients, connection, "hard limit");
             connection.end("output buffer limit");
         }
@@ -202,7 +204,7 @@ impl Connections {
     pub fn append(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
         // An earlier message may have ended it.
         let Some(connection) = self.slab.get_mut(token) else { return };
-        if connection.ended || connection.session.closing {
+        if connection.ended || connection.session.is_closing() {
             return;
         }
         let start = connection.output.end();
@@ -253,7 +255,7 @@ impl Connections {
 
     /// The same for a command that was served.
     pub fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
-        let key_wait = self.slab[token].session.key_wait.take()?;
+        let key_wait = self.slab[token].session.end_key_wait()?;
         if let Some(moment) = key_wait.waiter.until {
             self.key_deadlines.remove(&(moment, token));
         }
@@ -261,16 +263,16 @@ impl Connections {
     }
 
     fn close(&mut self, token: usize) {
-        self.slab[token].client().blocked.end();
+        self.slab[token].client().unblock();
         self.end_key_wait(token);
         let mut connection = self.slab.remove(token);
         connection.log_end();
         // This also ends a job that runs for the client.
-        connection.client().flags.killed.store(true, Ordering::Relaxed);
-        self.tokens.remove(&connection.client().id);
+        connection.client().flags().killed.store(true, Ordering::Relaxed);
+        self.tokens.remove(&connection.client().id());
         connection.socket.close();
         self.server.leave(&mut connection.session);
-        self.server.clients.remove(connection.client().id);
+        self.server.clients.remove(connection.client().id());
         self.server.data.memory.change(connection.counted, 0);
         // Lists of the worker may still contain the token.
         self.handle.connections().fetch_sub(1, Ordering::Relaxed);
@@ -279,7 +281,7 @@ impl Connections {
 
 /// Logs and counts a client that is disconnected because it reads its replies too slowly.
 pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
-    let (client, pending) = (connection.client().id.0, connection.output.pending());
+    let (client, pending) = (connection.client().id().0, connection.output.pending());
     tracing::warn!(client, pending, "closed: output buffer limit ({why})");
-    clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
+    clients.note(ConnectionEvent::OverOutputLimit);
 }

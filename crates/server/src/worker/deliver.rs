@@ -101,8 +101,8 @@ fn deliver_to(
     content: &Content,
     receivers: usize,
 ) {
-    let protocol = connection.session.protocol;
-    if connection.session.loan.is_some() {
+    let protocol = connection.session.protocol();
+    if connection.session.is_lent() {
         let held = &mut connection.held_messages;
         held.bytes += size_of::<Content>() + content.length();
         held.contents.push(content.clone());
@@ -113,7 +113,7 @@ fn deliver_to(
         }
         return;
     }
-    if !content.concerns(connection.session.receiver.as_deref(), protocol) {
+    if !content.concerns(connection.session.receiver(), protocol) {
         return;
     }
     if let Content::Invalidation(keys) = content

@@ -13,8 +13,6 @@
 //! buffers grow stops early. The total can exceed the limit by what each worker allows a single
 //! connection: the soft limit of its output, and one reply.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_connections::net::Message;
 
 use super::connections::Connections;
@@ -29,8 +27,8 @@ impl Connections {
             return;
         }
         // The memory of a replay counts, but causes no disconnection of the replay or a client.
-        if !connection.session.sender.is_trusted() {
-            connection.client().memory.store(memory, Ordering::Relaxed);
+        if !connection.session.sender().is_trusted() {
+            connection.client().report_memory(memory);
         }
         self.server.data.memory.change(counted, memory);
         if memory > counted {
@@ -45,16 +43,16 @@ impl Connections {
         if self.server.data.memory.total() <= limit {
             return;
         }
-        for victim in self.server.clients.eviction.choose(&self.server.clients, limit) {
+        for victim in self.server.clients.evict(limit) {
             tracing::info!(
-                client = victim.id.0,
-                address = victim.origin.peer(),
-                bytes = victim.memory.load(Ordering::Relaxed),
+                client = victim.id().0,
+                address = victim.origin().peer(),
+                bytes = victim.memory(),
                 "disconnected: the buffers of all clients are beyond maxmemory-clients"
             );
-            if victim.worker != self.number {
-                self.server.workers.all()[victim.worker].send(Message::Kill(victim.id));
-            } else if let Some(token) = self.token_of(victim.id) {
+            if victim.worker() != self.number {
+                self.server.workers.all()[victim.worker()].send(Message::Kill(victim.id()));
+            } else if let Some(token) = self.token_of(victim.id()) {
                 self.abandon(token);
             }
         }

@@ -32,11 +32,11 @@ impl Worker {
         {
             self.connections.key_deadlines.pop_first();
             let Some(connection) = self.connections.slab.get(token) else { continue };
-            if !connection.client().blocked.end() {
+            if !connection.client().unblock() {
                 // The reply is on the way.
                 continue;
             }
-            let key_wait = connection.session.key_wait.as_ref();
+            let key_wait = connection.session.key_wait();
             if key_wait.is_some_and(|key_wait| key_wait.waiter.runs_again) {
                 self.evaluate_again(token);
             } else {
@@ -91,10 +91,10 @@ impl Worker {
                 self.connections.list(token);
                 continue;
             }
-            let key_wait = connection.session.key_wait.as_ref();
+            let key_wait = connection.session.key_wait();
             let is_lost = key_wait
                 .is_some_and(|wait| has_lost_keys(self.server.cluster.as_deref(), wait.needed));
-            if is_lost && connection.client().blocked.end() {
+            if is_lost && connection.client().unblock() {
                 self.evaluate_again(token);
             }
         }
@@ -131,8 +131,8 @@ impl Worker {
             return;
         }
         let connection = &self.connections.slab[token];
-        let (client, mut reply) = (connection.client().id, Vec::new());
-        write(&mut Reply::new(&mut reply, connection.session.protocol));
+        let (client, mut reply) = (connection.client().id(), Vec::new());
+        write(&mut Reply::new(&mut reply, connection.session.protocol()));
         let (depends, unfinished, may_retry) = (None, None, false);
         self.finish_job(JobDone { client, reply, depends, unfinished, may_retry });
     }

@@ -6,7 +6,6 @@ use aryavarth_cluster::clock;
 use aryavarth_connections::clients::{Origin, UnblockReply};
 use aryavarth_connections::net::handle::{JobDone, Message};
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::session::ReplyMode;
 use aryavarth_connections::stats::{Awaited, Unfinished};
 use aryavarth_data::error::WRONG_LENGTH;
 use aryavarth_resp::{Reply, is_one_reply};
@@ -91,18 +90,18 @@ impl Worker {
         let connection = &mut self.connections.slab[token];
         // The replies of a transaction were checked one by one.
         let is_transaction = connection.session.end_loan();
-        if let Some(Awaited { kind, read_at }) = connection.session.forwarded.take() {
+        if let Some(Awaited { kind, read_at }) = connection.session.end_forwarding() {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).waited(kind, wait, 1);
         } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
             // As after a command on this thread. The node that ran a forwarded one has checked it.
             tracing::error!(client = done.client.0, "closed: a stored value is malformed");
-            connection.session.closing = true;
+            connection.session.close();
             done.reply.clear();
-            let protocol = connection.session.protocol;
+            let protocol = connection.session.protocol();
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
-        if is_transaction && connection.session.receiver.is_some() {
+        if is_transaction && connection.session.is_receiver() {
             self.subscription_check.add(token);
         }
         if done.may_retry {
@@ -110,7 +109,7 @@ impl Worker {
         }
         let (start, is_empty) = (connection.output.end(), done.reply.is_empty());
         connection.output.append(done.reply);
-        if connection.session.replies != ReplyMode::On {
+        if !connection.session.wants_reply() {
             connection.output.truncate(start);
             done.depends.into_iter().for_each(|batch| connection.output.depends_silently(batch));
         } else if !is_empty {
@@ -127,13 +126,13 @@ impl Worker {
         let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {
             let client = self.connections.slab[token].client();
-            if self.server.data.is_sharded() && client.blocked.end() {
-                self.unblock(client.id, UnblockReply::Stopping);
+            if self.server.data.is_sharded() && client.unblock() {
+                self.unblock(client.id(), UnblockReply::Stopping);
             }
             // Requests of other nodes end by themselves, with an answer.
             if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
                 self.connections.slab[token].stop_waiting();
-                self.connections.slab[token].session.closing = true;
+                self.connections.slab[token].session.close();
                 self.connections.list(token);
             }
         }

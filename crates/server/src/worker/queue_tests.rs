@@ -128,7 +128,7 @@ fn a_write_that_waits_for_its_log_is_slow() {
     let (writes, reads) = (server.stats.waits(Kind::Write), server.stats.waits(Kind::Read));
     assert_eq!((writes.count(), reads.count()), (1, 1));
     assert!(u128::from(writes.sum()) >= wait.as_nanos(), "{} ns", writes.sum());
-    let slow = server.diagnostics.slow_log.newest(10);
+    let slow = server.diagnostics.slow_log().newest(10);
     let write = slow.iter().find(|command| command.args.args().is(0, "SET")).unwrap();
     assert!(write.took >= wait, "{write:?}");
 }

@@ -1,6 +1,5 @@
 //! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
 
-use aryavarth_connections::session::LoginState;
 use aryavarth_data::handles::prefetch;
 use aryavarth_resp::{Ahead, Args, Caller, Reply};
 use aryavarth_settings::LiveConfig;
@@ -24,10 +23,10 @@ const MAX_UNSENT_UNKNOWN: usize = 2 << 10;
 /// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
 pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize {
     // A replay sends a whole batch before it reads a reply.
-    if connection.session.sender.is_trusted() {
+    if connection.session.sender().is_trusted() {
         return usize::MAX;
     }
-    if connection.session.login_state == LoginState::Needed {
+    if connection.session.needs_login() {
         return MAX_UNSENT_UNKNOWN;
     }
     let limit = config.hot().output_limit();
@@ -43,7 +42,7 @@ pub(super) fn evaluate(
     bytes: &[u8],
 ) -> usize {
     let server = turn.server();
-    turn.access.select(connection.session.database);
+    turn.access.select(connection.session.database());
     let (pause_above, start) =
         (pause_above(&server.config, connection), connection.output.waiting());
     let mut used = 0;
@@ -61,7 +60,7 @@ pub(super) fn evaluate(
         if ahead.len() > 1 {
             let requests = (0..ahead.len()).map(|number| ahead.args(number, rest));
             turn.warm(requests.clone().filter_map(|args| args.get(1)));
-            if std::mem::take(&mut connection.session.uses_elements) && !turn.is_cold() {
+            if connection.session.take_expects_elements() && !turn.is_cold() {
                 prefetch::elements(&mut turn.access, requests.filter_map(named_element));
             }
         }
@@ -75,13 +74,14 @@ pub(super) fn evaluate(
                 if wait == Wait::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
                     fetch::request_next(&turn.access.reader, next);
-                    fetches.add(connection.client().id, turn.take_misses(&mut connection.session));
+                    fetches
+                        .add(connection.client().id(), turn.take_misses(&mut connection.session));
                 }
                 connection.blocked_on = wait.into();
                 connection.decoder.restart();
                 return used;
             }
-            if connection.session.closing {
+            if connection.session.is_closing() {
                 return bytes.len();
             }
             if connection.output.waiting() > pause_above {
@@ -98,11 +98,11 @@ pub(super) fn evaluate(
         }
         if let Err(error) = filled {
             let start = connection.output.end();
-            let protocol = connection.session.protocol;
+            let protocol = connection.session.protocol();
             Reply::new(connection.output.buffer(), protocol)
                 .error(&format!("ERR Protocol error: {error}"));
             connection.output.replied(start, None);
-            connection.session.closing = true;
+            connection.session.close();
             return bytes.len();
         }
         if ahead.len() < most {

@@ -1,8 +1,6 @@
 //! Closes the connections whose login a change of cluster-wide users has revoked.
 
-use std::sync::atomic::Ordering;
-
-use aryavarth_connections::session::{LoginState, Session};
+use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 
 use super::connection::BlockedOn;
@@ -17,25 +15,19 @@ impl Connections {
             let connection = &mut self.slab[token];
             let session = &mut connection.session;
             // Only the leader knows the present user of a connection that was passed on.
-            if session.tunnel.is_some()
-                || session.sender.is_trusted()
-                || session.login_state == LoginState::Needed
+            if session.tunnel().is_some() || session.sender().is_trusted() || session.needs_login()
             {
                 continue;
             }
-            let must_end = match session.sender {
-                Sender::Client => is_revoked(
-                    &self.server.acl,
-                    self.server.replicated.as_ref(),
-                    &session.client,
-                    &mut session.login,
-                ),
-                // Another node has checked the password.
-                _ => session.login.user(&self.server.acl).is_none(),
-            };
+            let acl = &self.server.acl;
+            let replicated = self.server.replicated.as_ref();
+            // For other senders, another node has checked the password.
+            let must_end = session.refresh_user(acl).is_none()
+                || session.sender() == Sender::Client
+                    && is_revoked(acl, replicated, session.client(), &mut session.login().clone());
             let awaits_reply = connection.blocked_on == BlockedOn::Job;
-            if must_end && awaits_reply && has_deleted_own_user(&session.client) {
-                session.closing = true;
+            if must_end && awaits_reply && has_deleted_own_user(session.client()) {
+                session.close();
             } else if must_end || has_lost_stream(session) {
                 self.end(token, "login or permission revoked");
             }
@@ -48,9 +40,9 @@ fn has_lost_stream(session: &Session) -> bool {
     let may_run_any = |names: &[&str]| {
         registry::all().filter(|command| names.contains(&command.full_name)).any(|command| {
             let words = [command.full_name];
-            session.login.last_seen().permits(command, &words[..], session.database).is_ok()
+            session.user().permits(command, &words[..], session.database()).is_ok()
         })
     };
-    session.client.is_monitor.load(Ordering::Relaxed) && !may_run_any(&["monitor"])
-        || session.transfer.is_some() && !may_run_any(&["psync", "sync"])
+    session.client().is_monitor() && !may_run_any(&["monitor"])
+        || session.has_transfer() && !may_run_any(&["psync", "sync"])
 }

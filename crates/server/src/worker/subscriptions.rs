@@ -3,8 +3,6 @@
 //!
 //! A client can have a million subscriptions. So a check goes on in each round for about a [`STEP`].
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_acl::AclStore;
 use aryavarth_cluster::{Authority, clock};
 use aryavarth_connections::clients::{Kind, Subscription};
@@ -45,12 +43,12 @@ impl SubscriptionCheck {
         let generation = server.acl.generation();
         let has_new_rules = self.generation != generation;
         let has_shard_channels =
-            server.data.is_sharded() && server.notifier.registry.len(Kind::Shard) > 0;
+            server.data.is_sharded() && server.notifier.registry().len(Kind::Shard) > 0;
         let is_due = has_shard_channels && self.is_finished();
         if !has_new_rules && !is_due {
             return;
         }
-        let receivers = connections.slab.iter().filter(|(_, it)| it.session.receiver.is_some());
+        let receivers = connections.slab.iter().filter(|(_, it)| it.session.is_receiver());
         let tokens = receivers.map(|(token, _)| token).collect();
         *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
@@ -81,7 +79,7 @@ impl SubscriptionCheck {
     /// Checks the next subscriptions of a connection. Returns the last one, if more may follow.
     fn check_some(&self, connections: &mut Connections, token: usize) -> Option<Subscription> {
         let connection = connections.slab.get_mut(token)?;
-        let subscriptions = &connection.session.receiver.as_ref()?.subscriptions;
+        let subscriptions = connection.session.subscriptions()?;
         let mut next: Vec<Subscription> =
             subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
         if self.has_new_rules && !may_receive(&connections.server.acl, connection, &next) {
@@ -103,12 +101,8 @@ impl SubscriptionCheck {
 /// subscribe there.
 fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name: &[u8]) {
     let session = &mut connection.session;
-    let Some(receiver) = &mut session.receiver else { return };
-    receiver.subscriptions.remove(Kind::Shard, name);
-    let left = receiver.subscriptions.len(Kind::Shard);
-    notifier.registry.remove(Kind::Shard, name, &session.client);
-    session.client.subscriptions[Kind::Shard.index()].store(left, Ordering::Relaxed);
-    let mut reply = Reply::new(connection.output.buffer(), session.protocol);
+    let left = notifier.unsubscribe(session, Kind::Shard, name);
+    let mut reply = Reply::new(connection.output.buffer(), session.protocol());
     confirm(&mut reply, "sunsubscribe", Some(name), left);
 }
 
@@ -119,7 +113,7 @@ fn may_receive(
     subscriptions: &[Subscription],
 ) -> bool {
     // The connection of a deleted user is closed for that reason.
-    let Some(user) = connection.session.login.user(acl) else { return true };
+    let Some(user) = connection.session.refresh_user(acl) else { return true };
     let is_allowed =
         |(kind, name): &Subscription| user.permits_channel(name, *kind == Kind::Pattern);
     user.is_unrestricted() || subscriptions.iter().all(is_allowed)

@@ -8,7 +8,7 @@ impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
     /// were read from the socket.
     pub(super) fn pass_requests(&mut self, scratch: &mut [u8]) -> usize {
-        let Some(mut tunnel) = self.session.tunnel.take() else { return 0 };
+        let Some(tunnel) = self.session.tunnel() else { return 0 };
         // If the tunnel is closed, `refill` finds its end.
         self.input_passed += tunnel.write(&self.input[self.input_passed..]).unwrap_or(0);
         if self.input_passed == self.input.len() {
@@ -16,27 +16,30 @@ impl Connection {
         }
         let mut received = 0;
         let mut room = tunnel.room();
-        while room > 0 && self.input.is_empty() && self.readable && !self.session.closing {
+        while room > 0 && self.input.is_empty() && self.readable && !self.session.is_closing() {
             let most = room.min(scratch.len());
             match self.read(&mut scratch[..most]) {
-                Arrived::Bytes(bytes) if tunnel.write(&scratch[..bytes]).is_ok() => {
+                Arrived::Bytes(bytes) if self.pass(&scratch[..bytes]) => {
                     (received, room) = (received + bytes, room - bytes);
                 }
                 Arrived::Nothing => {}
                 Arrived::Bytes(_) | Arrived::End => break,
             }
         }
-        if self.session.closing || (self.half_closed && self.input.is_empty()) {
-            // The leader answers what it has received, and then closes the tunnel.
-            tunnel.finish();
+        if self.session.is_closing() || (self.half_closed && self.input.is_empty()) {
+            self.session.finish_tunnel();
         }
-        self.session.tunnel = Some(tunnel);
         received
+    }
+
+    /// Returns false if the tunnel is closed.
+    fn pass(&self, bytes: &[u8]) -> bool {
+        self.session.tunnel().is_some_and(|tunnel| tunnel.write(bytes).is_ok())
     }
 
     /// Whether the leader has closed the tunnel. Only the replies on this node remain to be sent.
     pub(super) fn has_tunnel_ended(&self) -> bool {
         self.blocked_on == BlockedOn::Tunnel
-            && self.session.tunnel.as_ref().is_none_or(Tunnel::has_peer_finished)
+            && self.session.tunnel().is_none_or(Tunnel::has_peer_finished)
     }
 }

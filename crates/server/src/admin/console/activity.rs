@@ -5,10 +5,8 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use aryavarth_acl::AclStore;
-use aryavarth_cluster::clock;
 use aryavarth_connections::clients::{Client, Clients};
 use aryavarth_connections::stats::diagnostics::Diagnostics;
 use aryavarth_connections::stats::latency::SlowCommand;
@@ -58,7 +56,7 @@ fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Access
     json!({
         "threshold": config.hot().slow_from().map(|from| from.as_micros() as u64),
         "detailed": has_details,
-        "rows": diagnostics.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
+        "rows": diagnostics.slow_log().newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
     })
 }
 
@@ -67,18 +65,18 @@ fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
     let has_details = access.permits(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
         let mut row = json!({
-            "id": client.id.0.to_string(),
-            "age": clock::monotonic().saturating_sub(client.since).as_secs(),
+            "id": client.id().0.to_string(),
+            "age": client.age().as_secs(),
             "idle": client.idle().as_secs(),
-            "received": client.received.load(Ordering::Relaxed),
-            "sent": client.sent.load(Ordering::Relaxed),
+            "received": client.traffic().received,
+            "sent": client.traffic().sent,
             "last_command": client.last_command(acl.commands),
-            "memory": client.memory.load(Ordering::Relaxed),
-            "blocked": client.blocked.is_on(),
+            "memory": client.memory(),
+            "blocked": client.is_blocked(),
         });
         if has_details {
             let names = client.names();
-            row["address"] = json!(client.origin.peer());
+            row["address"] = json!(client.origin().peer());
             row["user"] = json!(names.user);
             row["name"] = json!(names.name);
         }
@@ -86,7 +84,7 @@ fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
     };
     let mut all = clients.all();
     // Each count is read once, as it changes during the sort.
-    all.sort_by_cached_key(|client| Reverse(client.received.load(Ordering::Relaxed)));
+    all.sort_by_cached_key(|client| Reverse(client.traffic().received));
     json!({
         "count": all.len(),
         "detailed": has_details,

@@ -61,7 +61,10 @@ pub async fn log_in(
     })?;
     admit(&server.config, &browser, &login)?;
     let token = random_id().map_err(Refusal::unavailable)?;
-    server.diagnostics.event_log.console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
+    server
+        .diagnostics
+        .event_log()
+        .console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
     let credentials = Credentials { user, password: PasswordDigest::of(&password) };
     console.sessions.lock().begin(token.clone(), credentials, clock::monotonic());
     Ok(Json(json!({ "token": token })))

@@ -345,7 +345,7 @@ fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
 
 /// `CLUSTER SLOTS`
 fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client.flags.note_cluster_support();
+    cx.session.client().flags().note_cluster_support();
     answer(cx, |view| {
         replies::slots(view, reply);
         Ok(())
@@ -354,7 +354,7 @@ fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `CLUSTER SHARDS`
 fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client.flags.note_cluster_support();
+    cx.session.client().flags().note_cluster_support();
     answer(cx, |view| {
         let server = cx.server();
         let following = Following::of(server.cluster.as_deref(), &server.primary.feed);
@@ -365,7 +365,7 @@ fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `CLUSTER NODES`
 fn nodes(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client.flags.note_cluster_support();
+    cx.session.client().flags().note_cluster_support();
     answer(cx, |view| {
         reply.verbatim(&view.nodes_text());
         Ok(())
@@ -445,8 +445,8 @@ fn read_only(
         3 if args.is(1, "MAXSTALENESS") => Some(parse_staleness(&args[2])?),
         _ => return Err(CommandError::Syntax),
     };
-    cx.session.client.flags.note_cluster_support();
-    cx.session.reads = ReadFrom::Replicas { max_staleness };
+    cx.session.client().flags().note_cluster_support();
+    cx.session.read_from(ReadFrom::Replicas { max_staleness });
     reply.ok();
     Ok(())
 }
@@ -461,14 +461,14 @@ fn parse_staleness(word: &[u8]) -> Result<Duration, CommandError> {
 /// `READWRITE`
 fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    cx.session.reads = ReadFrom::Leader;
+    cx.session.read_from(ReadFrom::Leader);
     reply.ok();
     Ok(())
 }
 
 /// `ASKING`: only marks a cluster client, as every slot belongs to a single node.
 fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client.flags.note_cluster_support();
+    cx.session.client().flags().note_cluster_support();
     sharded(cx)?;
     reply.ok();
     Ok(())

@@ -241,13 +241,13 @@ const YES_OR_NO: &[Argument] = &[arg::token("yes", "YES"), arg::token("no", "NO"
 
 /// `CLIENT ID`
 fn id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.integer(cx.session.client.id.0 as i64);
+    reply.integer(cx.session.client().id().0 as i64);
     Ok(())
 }
 
 /// `CLIENT INFO`
 fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.verbatim(&format!("{}\n", cx.session.client.line(registry::specs())));
+    reply.verbatim(&format!("{}\n", cx.session.client().line(registry::specs())));
     Ok(())
 }
 
@@ -281,7 +281,7 @@ impl Kind {
 /// The clients that are not being disconnected, by number.
 fn present(cx: &ServerContext<'_, '_>) -> Vec<Arc<Client>> {
     let mut clients = cx.server().clients.all();
-    clients.retain(|client| !client.flags.killed.load(Ordering::Relaxed));
+    clients.retain(|client| !client.flags().killed.load(Ordering::Relaxed));
     clients
 }
 
@@ -306,7 +306,7 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     } else if args.len() > 3 && args.is(2, "ID") {
         let parse = |word| parse_count(word, "ERR Invalid client ID").map(|id| ClientId(id as u64));
         let ids = args.iter().skip(3).map(parse).collect::<Result<BTreeSet<_>, _>>()?;
-        clients.retain(|client| ids.contains(&client.id));
+        clients.retain(|client| ids.contains(&client.id()));
     } else if args.len() != 2 {
         return Err(CommandError::Syntax);
     }
@@ -350,14 +350,14 @@ fn set_name(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let name = checked_name(&args[2])?.to_owned();
-    cx.session.client.set_names(|names| names.name = name);
+    cx.session.client().set_names(|names| names.name = name);
     reply.ok();
     Ok(())
 }
 
 /// `CLIENT GETNAME`
 fn get_name(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let name = cx.session.client.names().name.clone();
+    let name = cx.session.client().names().name.clone();
     reply.bulk_or_null(Some(name.as_bytes()).filter(|name| !name.is_empty()));
     Ok(())
 }
@@ -378,7 +378,7 @@ fn set_info(
             "ERR {attribute} cannot contain spaces, newlines or special characters."
         ))
     })?;
-    cx.session.client.set_names(|names| {
+    cx.session.client().set_names(|names| {
         let of_library = args.is(2, "LIB-NAME");
         let name = if of_library { &mut names.library } else { &mut names.library_version };
         *name = value.to_owned();
@@ -408,7 +408,10 @@ fn no_evict(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    cx.session.client.no_evict.store(is_on(args)?, Ordering::Relaxed);
+    match is_on(args)? {
+        true => cx.session.client().forbid_eviction(),
+        false => cx.session.client().allow_eviction(),
+    }
     reply.ok();
     Ok(())
 }
@@ -419,7 +422,7 @@ fn no_touch(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    cx.session.client.flags.no_touch.store(is_on(args)?, Ordering::Relaxed);
+    cx.session.client().flags().no_touch.store(is_on(args)?, Ordering::Relaxed);
     reply.ok();
     Ok(())
 }
@@ -436,7 +439,7 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     let span = integer::parse_i64(&args[2]);
     let span = span.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
     let span = u64::try_from(span).map_err(|_| CommandError::text("ERR timeout is negative"))?;
-    cx.server().clients.pause.begin(which, Duration::from_millis(span));
+    cx.server().clients.pause().begin(which, Duration::from_millis(span));
     // After the reply, no other write may appear.
     if cx.mode == Mode::Transaction {
         cx.data().each_uncommitted(|_| ());
@@ -460,7 +463,7 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `CLIENT UNPAUSE`
 fn unpause(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    server.clients.pause.end();
+    server.clients.pause().end();
     server.workers.wake();
     reply.ok();
     Ok(())
@@ -469,14 +472,12 @@ fn unpause(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
 /// `CLIENT REPLY ON|OFF|SKIP`
 fn reply(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.is(2, "ON") {
-        cx.session.replies = ReplyMode::On;
+        cx.session.switch_replies(ReplyMode::On);
         reply.ok();
     } else if args.is(2, "OFF") {
-        cx.session.replies = ReplyMode::Off;
+        cx.session.switch_replies(ReplyMode::Off);
     } else if args.is(2, "SKIP") {
-        if cx.session.replies != ReplyMode::Off {
-            cx.session.replies = ReplyMode::SkipNext;
-        }
+        cx.session.switch_replies(ReplyMode::SkipNext);
     } else {
         return Err(CommandError::Syntax);
     }

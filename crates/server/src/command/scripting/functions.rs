@@ -311,7 +311,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let longest = cx.server().config.hot().max_value_length();
     let payload = args[2].to_vec();
     // Backups and the stream for replicas bring the whole catalog. A client means only functions.
-    let is_whole = cx.session.sender.is_trusted();
+    let is_whole = cx.session.sender().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
     let add = move |server: &Server, catalog: &mut Catalog| {
         let entries = if is_whole {

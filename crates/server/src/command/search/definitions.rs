@@ -138,7 +138,7 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     // A change would replace stored functions that are invalid.
     cx.catalog()?;
     // Only a source may replace an index: a client may lack permission for the old one.
-    let may_replace = cx.session.sender.is_trusted();
+    let may_replace = cx.session.sender().is_trusted();
     let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
     change(cx, reply, move |catalog| {
         match catalog.find_index(&definition.name) {
@@ -207,7 +207,7 @@ fn drop_index(
         Ok(())
     };
     // A Redis sends its replicas the removal of each key.
-    if !removes_keys || is_repeatable(cx) && cx.session.sender.is_trusted() {
+    if !removes_keys || is_repeatable(cx) && cx.session.sender().is_trusted() {
         return change(cx, reply, forget);
     }
     let permissions = Permissions::of(cx);
@@ -291,7 +291,7 @@ fn remove_alias(
 ) -> CommandResult {
     const MISSING: IfMissing = IfMissing::Text("Alias does not exist");
     let (alias, is_repeatable) = (args[1].to_vec(), is_repeatable(cx));
-    if !(is_repeatable && cx.session.sender.is_trusted()) {
+    if !(is_repeatable && cx.session.sender().is_trusted()) {
         find(cx, &alias, MISSING)?;
     }
     change(cx, reply, move |catalog| match take_alias(catalog, &alias) || is_repeatable {

@@ -160,7 +160,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `FT._PART definition count word … shard …`
 fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.session.sender != Sender::Node {
+    if cx.session.sender() != Sender::Node {
         return Err(CommandError::text("ERR only the nodes of a cluster send FT._PART"));
     }
     let count = parse_i64(&args[2]).and_then(|count| usize::try_from(count).ok());

@@ -134,7 +134,7 @@ const SHOWN: usize = 10;
 
 /// `ACL WHOAMI`
 fn who_am_i(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.bulk(cx.session.login.last_seen().name());
+    reply.bulk(cx.session.user().name());
     Ok(())
 }
 
@@ -223,10 +223,10 @@ fn delete_users(
     let server = cx.server();
     let deleted = server.acl.delete_users(&names).map_err(CommandError::because)?;
     // A client that deletes its own user still gets the reply.
-    if server.acl.get(cx.session.login.last_seen().name()).is_none() {
-        cx.session.closing = true;
+    if server.acl.get(cx.session.user().name()).is_none() {
+        cx.session.close();
     }
-    server.close_orphans(Some(cx.session.client.id));
+    server.close_orphans(Some(cx.session.client().id()));
     reply.count(deleted);
     Ok(())
 }
@@ -357,7 +357,7 @@ fn load(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 fn dry_run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = args.from(3);
     let spec = registry::resolve(&request).map(|command| &command.spec);
-    let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request, cx.session.database);
+    let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request, cx.session.database());
     match answer.map_err(CommandError::because)? {
         None => reply.ok(),
         Some(denial) => reply.bulk(denial.as_bytes()),

@@ -69,7 +69,7 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
         (_, None | Some(ShardId(1))) => {}
         (_, Some(_)) => return Err(NO_SHARD),
     }
-    let recipient = Recipient::new(cx.session.client.worker, cx.session);
+    let recipient = Recipient::new(cx.session.client().worker(), cx.session);
     let consumer = Consumer { recipient, query, until, reply: write_page };
     server.consumers.add(&server.data.shutdown, stream, consumer)?;
     cx.after = After::Task;

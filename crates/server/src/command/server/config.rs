@@ -103,7 +103,7 @@ pub(crate) fn set(
     }
     let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let server = cx.server();
-    let (config, client) = (server.config.current(), &cx.session.client.origin);
+    let (config, client) = (server.config.current(), cx.session.client().origin());
     pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
     if server.replicated.is_some() {
         let values = config.assignments(&pairs)?;

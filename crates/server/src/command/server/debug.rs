@@ -35,7 +35,7 @@ const DISABLED: CommandError = CommandError::text(
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let config = cx.server().config.current();
-    if !cx.session.client.origin.is_enabled_by(config.enable_debug_command) {
+    if !cx.session.client().origin().is_enabled_by(config.enable_debug_command) {
         return Err(DISABLED);
     }
     let subcommand = args[1].to_ascii_lowercase();

@@ -10,11 +10,9 @@
 //!
 //! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
 
-use std::sync::Arc;
-
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::NoBackup;
-use aryavarth_connections::session::dump::{Next, SharedDump};
+use aryavarth_connections::session::dump::Next;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
@@ -72,7 +70,7 @@ fn dump_data(
         3 if args.is(1, "HOLD") && args.is(2, "COPY") => begin(cx, None, Basis::Copy, reply),
         // Not as a job: all their threads may wait for the held queues.
         2 if args.is(1, "RELEASE") => {
-            cx.session.dump.as_ref().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
+            cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
             reply.ok();
             Ok(())
         }
@@ -92,8 +90,7 @@ fn begin(
     basis: Basis,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let shared = SharedDump::default();
-    cx.session.dump = Some(Arc::clone(&shared));
+    let shared = cx.session.begin_dump();
     let written = cx.data().propose_gathered();
     cx.offload(reply, move |server, reply| {
         server.data.await_all(&written)?;
@@ -123,7 +120,7 @@ fn begin(
 }
 
 fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    let shared = cx.session.dump.clone().ok_or(NONE)?;
+    let shared = cx.session.dump().cloned().ok_or(NONE)?;
     cx.offload(reply, move |_, reply| {
         let mut dump = shared.lock().take().ok_or(NONE)?;
         match dump.next_part(shard_dump::HEARTBEAT).map_err(stopped)? {

@@ -66,7 +66,7 @@ fn flush(
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.session.sender == Sender::Node && args.is(1, "SHARDS") {
+    if cx.session.sender() == Sender::Node && args.is(1, "SHARDS") {
         return flush_shards(cx, args.from(2), databases, reply);
     }
     if !is_flush_mode(args.from(1)) {
@@ -79,7 +79,7 @@ fn flush(
     }
     let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
     // A source or a backup has the definitions of its indexes as commands of their own.
-    let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender.is_trusted();
+    let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender().is_trusted();
     cx.offload_ok(reply, move |server| {
         crate::databases::flush::remove(server, &databases)?;
         if drops_indexes

@@ -149,7 +149,7 @@ impl Follower {
         Follower {
             host: match &replica.host {
                 Some(host) => host.to_string(),
-                None => replica.client.origin.address().to_string(),
+                None => replica.client.origin().address().to_string(),
             },
             port: replica.port,
             state: match replica.phase {

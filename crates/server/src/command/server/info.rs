@@ -175,7 +175,7 @@ const SECTIONS: [Section; 14] = [
 /// `INFO [section …]`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is_keyspace = args.len() == 2 && args.is(1, "KEYSPACE");
-    if is_keyspace && cx.session.client.flags.expects_all_shards(&cx.server().data) {
+    if is_keyspace && cx.session.client().flags().expects_all_shards(&cx.server().data) {
         // Another node adds up the counts of all leaders. A script is refused.
         return all_keys::show_key_counts(&mut cx.data(), reply, |counts, reply| {
             let mut page = Page::default();

@@ -85,7 +85,7 @@ const MICROSECOND: usize = 10;
 
 /// `LATENCY LATEST`
 fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let all = cx.server().diagnostics.latency.all();
+    let all = cx.server().diagnostics.latency().all();
     reply.array(all.len());
     for (event, series) in &all {
         let last = series.samples.back();
@@ -100,7 +100,7 @@ fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// The delays of an event.
 fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, Series)> {
-    cx.server().diagnostics.latency.all().into_iter().find(|(name, _)| name.as_bytes() == event)
+    cx.server().diagnostics.latency().all().into_iter().find(|(name, _)| name.as_bytes() == event)
 }
 
 /// `LATENCY HISTORY event`
@@ -118,7 +118,7 @@ fn history(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 /// `LATENCY RESET [event …]`
 fn reset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: Vec<&[u8]> = args.iter().skip(2).collect();
-    reply.count(cx.server().diagnostics.latency.reset(&names));
+    reply.count(cx.server().diagnostics.latency().reset(&names));
     Ok(())
 }
 
@@ -135,7 +135,7 @@ fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `LATENCY DOCTOR`
 fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let all = server.diagnostics.latency.all();
+    let all = server.diagnostics.latency().all();
     let text = if !all.is_empty() {
         diagnosis(all.iter())
     } else if server.config.hot().delay_from().is_none() {

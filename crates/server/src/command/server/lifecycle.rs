@@ -149,7 +149,7 @@ fn back_up(
     if directory.len() > MAX_PATH {
         return Err(CommandError::text("ERR the path of the directory is too long"));
     }
-    let (directory, client) = (PathBuf::from(directory), cx.session.client.origin.clone());
+    let (directory, client) = (PathBuf::from(directory), cx.session.client().origin().clone());
     let written = cx.data().propose_gathered();
     cx.offload_ok(reply, move |server| {
         let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;
@@ -230,7 +230,7 @@ fn shutdown(
     if abort {
         return Err(CommandError::text("ERR No shutdown in progress."));
     }
-    cx.session.closing = true;
+    cx.session.close();
     if save {
         return cx.offload(reply, move |server, _| {
             server.checkpoints.begin_next();

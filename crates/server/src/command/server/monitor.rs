@@ -1,7 +1,5 @@
 //! `MONITOR`: shows the commands of all clients of this node.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
@@ -24,11 +22,9 @@ fn monitor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    let receiver = cx.session.receiver.get_or_insert_default();
     // As in Redis, the second time has no reply.
-    if !std::mem::replace(&mut receiver.is_monitor, true) {
-        cx.session.client.is_monitor.store(true, Ordering::Relaxed);
-        cx.server().notifier.monitors.add(&cx.session.client);
+    if !cx.session.is_monitor() {
+        cx.server().notifier.start_monitor(cx.session);
         reply.ok();
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
-use aryavarth_connections::session::staging::{Parts, Staging};
+use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::{Data, Sender};
 use aryavarth_resp::{Args, Reply};
@@ -56,7 +56,7 @@ fn replace_data(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let is = |word, length| args.is(1, word) && args.len() == length;
-    if cx.session.sender == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
+    if cx.session.sender() == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
         let name = args[2].to_vec();
         let shards: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
         return cx.offload_ok(reply, move |server| step::run_named(server, &name, &shards));
@@ -65,21 +65,20 @@ fn replace_data(
         return begin(cx, reply);
     }
     if is("PART", 3) || is("ADD", 3) {
-        let (staging, bytes) = (cx.session.staging.clone().ok_or(NOT_BEGUN)?, args[2].to_vec());
+        let (staging, bytes) = (cx.session.staging().cloned().ok_or(NOT_BEGUN)?, args[2].to_vec());
         let is_last = args.is(1, "ADD");
         return cx.offload_ok(reply, move |server| {
-            *staging.idle_since.lock() = None;
+            staging.end_idle();
             let kept = keep_part(&server.data, &staging, &bytes);
             let outcome = kept.and_then(|()| if is_last { add(server, &staging) } else { Ok(()) });
-            *staging.idle_since.lock() = Some(clock::monotonic());
+            staging.begin_idle(clock::monotonic());
             outcome.inspect_err(|_| replacement::abort(server, &staging))
         });
     }
     if !is("COMMIT", 2) && !is("ABORT", 2) {
         return Err(CommandError::Syntax);
     }
-    let staging = cx.session.staging.take().ok_or(NOT_BEGUN)?;
-    *staging.idle_since.lock() = None;
+    let staging = cx.session.take_staging().ok_or(NOT_BEGUN)?;
     if args.is(1, "ABORT") {
         return cx.offload_ok(reply, move |server| {
             replacement::abort(server, &staging);
@@ -93,7 +92,7 @@ fn replace_data(
 }
 
 fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    if !cx.session.login.last_seen().opens_all_keys() {
+    if !cx.session.user().opens_all_keys() {
         return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
     }
     if cx.server().replica.refuses_writes() {
@@ -101,45 +100,42 @@ fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult
             "READONLY The server is a replica: end that with `migrate finish` or REPLICAOF NO ONE",
         ));
     }
-    if cx.session.staging.as_ref().is_some_and(|staging| !staging.has_ended()) {
+    if cx.session.staging().is_some_and(|staging| !staging.has_ended()) {
         return Err(CommandError::text("ERR A replacement is already running on this connection"));
     }
-    let staging = Arc::clone(cx.session.staging.insert(replacement::new_staging()));
+    let staging = replacement::new_staging();
+    cx.session.begin_staging(Arc::clone(&staging));
     let deadline = clock::monotonic() + BUSY_TIMEOUT;
-    let address = cx.session.client.origin.peer();
+    let address = cx.session.client().origin().peer();
     cx.offload_ok(reply, move |server| {
         replacement::begin(server, &staging, || clock::monotonic() < deadline)?;
         tracing::info!(address, "restore started: clients can only read");
-        *staging.idle_since.lock() = Some(clock::monotonic());
+        staging.begin_idle(clock::monotonic());
         Ok(())
     })
 }
 
 fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
-    let mut parts = staging.parts.lock();
-    let length = parts.bytes.len() + bytes.len();
-    if length > MAX_COMMANDS {
+    let kept = staging.parts_length();
+    if kept + bytes.len() > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
     let limit = data.memory.budget(data.config.hot().clients_memory()).limit;
     // The first part has already passed the memory limit as a request.
-    if !parts.bytes.is_empty() && data.memory.total() + bytes.len() > limit {
+    if kept > 0 && data.memory.total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }
-    parts.memory = None;
-    parts.memory = Some(data.memory.hold(length));
-    parts.bytes.extend_from_slice(bytes);
+    staging.keep_part(bytes, &data.memory);
     Ok(())
 }
 
 fn add(server: &Arc<Server>, staging: &Staging) -> CommandResult {
-    let mut database = staging.database.lock();
-    let mut loader = Loader::open(server, staging, *database)?;
-    // The count remains for the copy that the loader makes.
-    let Parts { bytes, memory: _memory } = std::mem::take(&mut *staging.parts.lock());
-    loader.add(&bytes, 0)?;
-    drop(bytes);
-    let refused = loader.flush(0).map_err(CommandError::because)?;
-    *database = loader.database;
-    refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
+    staging.load_parts(|bytes, database| {
+        let mut loader = Loader::open(server, staging, *database)?;
+        loader.add(&bytes, 0)?;
+        drop(bytes);
+        let refused = loader.flush(0).map_err(CommandError::because)?;
+        *database = loader.database;
+        refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
+    })
 }

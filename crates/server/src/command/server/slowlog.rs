@@ -59,8 +59,8 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         },
         _ => return Err(CommandError::WrongArguments("slowlog|get")),
     };
-    let mut commands = cx.server().diagnostics.slow_log.newest(count);
-    let user = cx.session.login.last_seen();
+    let mut commands = cx.server().diagnostics.slow_log().newest(count);
+    let user = cx.session.user();
     if !user.sees_all_values(cx.spec) {
         commands.iter_mut().for_each(|it| it.hide_arguments());
     }
@@ -82,13 +82,13 @@ fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
 
 /// `SLOWLOG LEN`
 fn len(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.server().diagnostics.slow_log.len());
+    reply.count(cx.server().diagnostics.slow_log().len());
     Ok(())
 }
 
 /// `SLOWLOG RESET`
 fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.server().diagnostics.slow_log.reset();
+    cx.server().diagnostics.slow_log().reset();
     reply.ok();
     Ok(())
 }

@@ -12,7 +12,6 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
@@ -61,14 +60,14 @@ fn replconf(
     }
     if args.is(1, "ACK") {
         if let Some(offset) = parse_number(&args[2]) {
-            cx.server().primary.feed.acknowledge(cx.session.client.id, offset);
+            cx.server().primary.feed.acknowledge(cx.session.client().id(), offset);
         }
         // The connection of a replica gets no replies.
         reply.ok();
         return Ok(());
     }
-    let announced = &mut cx.session.announced;
     for at in (1..args.len()).step_by(2) {
+        let mut announced = cx.session.announced();
         let value = &args[at + 1];
         match args[at].to_ascii_lowercase().as_slice() {
             b"rdb-only" => announced.only_snapshot = value == b"1",
@@ -94,12 +93,13 @@ fn replconf(
                 let major = value.split(|byte| *byte == b'.').next().and_then(parse_number);
                 announced.format = major.filter(|major| *major >= 9).map(|_| Format::Valkey9);
             }
-            b"ip-address" => cx.session.announced_host = Some(parse_host(value)?),
+            b"ip-address" => cx.session.announce_host(parse_host(value)?),
             name => {
                 let name = clipped(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
             }
         }
+        cx.session.announce(announced);
     }
     reply.ok();
     Ok(())
@@ -120,13 +120,13 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 
 /// `SYNC` and `PSYNC id offset`
 fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
-    let announced = cx.session.announced;
+    let announced = cx.session.announced();
     if cx.server().data.is_sharded() {
         return Err(CommandError::text(
             "ERR a sharded cluster sends no snapshots: use `aryavarth backup` or `aryavarth export`",
         ));
     }
-    if cx.session.transfer.is_some() {
+    if cx.session.has_transfer() {
         return Err(CommandError::text("ERR this connection is a replica already"));
     }
     if !announced.only_snapshot {
@@ -143,11 +143,9 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
     if args.len() > 1 {
         start.insert_str(0, &format!("+FULLRESYNC {} 0\r\n", cx.server().instance.run_id));
     }
-    let transfer = rdb_files::send(cx.server(), &cx.session.client, content, [start, mark]);
-    cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
+    let transfer = rdb_files::send(cx.server(), cx.session.client(), content, [start, mark]);
+    cx.session.send_snapshot(transfer.map_err(CommandError::because)?);
     cx.server().primary.syncs.full.fetch_add(1, Ordering::Relaxed);
-    // The snapshot is the last reply.
-    cx.session.closing = true;
     Ok(())
 }
 
@@ -172,10 +170,8 @@ fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
             offset: parse_number(next).and_then(|next| next.checked_sub(1)),
         },
     };
-    let announced = (cx.session.announced, cx.session.announced_host.take());
-    let transfer = primary::serve(server, &cx.session.client, announced, request);
-    cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
-    // A reply would be a part of the stream.
-    cx.session.replies = ReplyMode::Off;
+    let announced = (cx.session.announced(), cx.session.take_announced_host());
+    let transfer = primary::serve(server, cx.session.client(), announced, request);
+    cx.session.send_stream(transfer.map_err(CommandError::because)?);
     Ok(())
 }

@@ -67,13 +67,13 @@ pub(crate) fn serve(
     }
     let started = start_transfer(server, client, move |server, client, mut to| {
         let outcome = send(server, client, (announced, request), &mut to);
-        server.primary.feed.remove(client.id);
+        server.primary.feed.remove(client.id());
         if let Err(error) = outcome {
-            tracing::warn!(replica = client.origin.peer(), %error, "replica disconnected");
+            tracing::warn!(replica = client.origin().peer(), %error, "replica disconnected");
             server.workers.kill(client);
         }
     });
-    started.inspect_err(|_| server.primary.feed.remove(client.id))
+    started.inspect_err(|_| server.primary.feed.remove(client.id()))
 }
 
 /// Sends a snapshot if the replica needs one, and the stream until the server stops.
@@ -84,7 +84,7 @@ fn send(
     to: &mut Pieces<'_>,
 ) -> io::Result<()> {
     let replicated = server.replicated.as_ref();
-    let (replica, term) = (client.origin.peer(), led_term(replicated));
+    let (replica, term) = (client.origin().peer(), led_term(replicated));
     let check_term = || match replicated.is_none() || term.is_some() && led_term(replicated) == term
     {
         true => Ok(()),
@@ -117,7 +117,7 @@ fn send(
     let mut scanner = modules::Scanner::default();
     loop {
         let is_last = server.data.shutdown.is_closing();
-        let piece = server.primary.feed.read(client.id, TICK).map_err(io::Error::other)?;
+        let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
         // After the read: in a later term, the replica would lack the writes of another leader before this piece.
         check_term()?;
         let offered = modules::Features::of_replica(&server.data.config.current(), announced);
@@ -130,7 +130,7 @@ fn send(
             to.send(piece)?;
         } else if is_last {
             return Ok(());
-        } else if server.clients.get(client.id).is_none() {
+        } else if server.clients.get(client.id()).is_none() {
             return Err(io::Error::other("it has closed the connection"));
         }
     }
@@ -144,7 +144,7 @@ fn led_term(replicated: Option<&Replicated>) -> Option<Term> {
 /// Takes a snapshot, with the id and the offset of the feed at that moment.
 fn begin(server: &Server, client: &Client) -> io::Result<(Dump, (String, u64))> {
     Dump::begin(server, server.data.write_queues.queue_ids(), || {
-        let position = server.primary.feed.begin(client.id);
+        let position = server.primary.feed.begin(client.id());
         server.notifier.switch();
         position
     })

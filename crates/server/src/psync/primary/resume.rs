@@ -30,12 +30,12 @@ pub(super) fn resume(
     let &Request::After { ref id, offset: Some(offset) } = request else {
         return join_stream(server).map(|()| None);
     };
-    if feed.resume(client.id, id, offset) {
+    if feed.resume(client.id(), id, offset) {
         to.write_all(&[b"+CONTINUE ", &id[..], b"\r\n"].concat())?;
         return Ok(Some(offset));
     }
     join_stream(server)?;
-    let Some((stream, (new_id, end))) = server.data.change_stream().zip(feed.hold(client.id))
+    let Some((stream, (new_id, end))) = server.data.change_stream().zip(feed.hold(client.id()))
     else {
         return Ok(None);
     };
@@ -47,13 +47,13 @@ pub(super) fn resume(
         Ok(replayed) if replayed.has_field_deadlines && !keeps_deadlines => return Ok(None),
         Ok(_) => {}
         Err(why) => {
-            tracing::info!(replica = client.origin.peer(), offset, %why, "replica needs a snapshot");
+            tracing::info!(replica = client.origin().peer(), offset, %why, "replica needs a snapshot");
             return Ok(None);
         }
     }
     write!(to, "+CONTINUE {new_id}\r\n")?;
     stream.replay(id, offset..end, to)?;
-    feed.end_snapshot(client.id, Phase::Online);
+    feed.end_snapshot(client.id(), Phase::Online);
     Ok(Some(offset))
 }
 

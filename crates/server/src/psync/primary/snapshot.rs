@@ -92,14 +92,14 @@ pub(super) fn send(
         let length = counter.bytes;
         write!(to, "${length}\r\n")?;
         let written = dump.write_rdb(&mut *to, format, &[])?;
-        primary.feed.end_snapshot(client.id, Phase::Online);
+        primary.feed.end_snapshot(client.id(), Phase::Online);
         return Ok(written.keys);
     }
     let mark = random_id().map_err(io::Error::other)?;
     write!(to, "$EOF:{mark}\r\n")?;
     let written = dump.write_rdb(&mut *to, format, &[])?;
     // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
-    primary.feed.end_snapshot(client.id, Phase::Loading);
+    primary.feed.end_snapshot(client.id(), Phase::Loading);
     to.write_all(mark.as_bytes())?;
     Ok(written.keys)
 }

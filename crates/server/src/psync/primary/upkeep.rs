@@ -82,12 +82,12 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
             || wait.until.is_some_and(|until| now >= until)
             || server.data.shutdown.is_closing();
         if is_over {
-            let (client, reply) = (wait.client.id, format!(":{}\r\n", count.unwrap_or(0)).into());
+            let (client, reply) = (wait.client.id(), format!(":{}\r\n", count.unwrap_or(0)).into());
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
-            server.workers.all()[wait.client.worker].send(Message::Done(done));
+            server.workers.all()[wait.client.worker()].send(Message::Done(done));
         }
         must_ask |= is_new && !is_over;
-        !is_over && server.clients.get(wait.client.id).is_some()
+        !is_over && server.clients.get(wait.client.id()).is_some()
     });
     if must_ask {
         server.primary.feed.ask_replicas();
@@ -119,8 +119,8 @@ impl Checks {
         }
         // The thread of such a replica may wait until the replica reads.
         for (client, why) in checked.dropped {
-            if !client.flags.killed.load(Ordering::Relaxed) {
-                tracing::warn!(replica = client.origin.peer(), why, "replica dropped");
+            if !client.flags().killed.load(Ordering::Relaxed) {
+                tracing::warn!(replica = client.origin().peer(), why, "replica dropped");
                 server.workers.kill(&client);
             }
         }

@@ -5,7 +5,6 @@ use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::reserved;
-use aryavarth_data::Sender;
 use aryavarth_data::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs, OUT_OF_MEMORY, RESERVED,
 };
@@ -180,12 +179,13 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             self.check_writable()?;
         }
         if writes && !self.has_written {
-            if self.cx.server().lacks_replicas() && !self.cx.session.sender.is_trusted() {
+            if self.cx.server().lacks_replicas() && !self.cx.session.sender().is_trusted() {
                 return Err(NO_REPLICAS);
             }
             let grows = spec.flags.contains(Flags::DENYOOM);
             let is_limited = !self.rights.ignores_data_limit;
-            let is_refused = self.cx.server().data.limit.refuses_scripts_of(self.cx.session.sender);
+            let is_refused =
+                self.cx.server().data.limit.refuses_scripts_of(self.cx.session.sender());
             if grows && is_limited && is_refused {
                 return Err(OUT_OF_MEMORY);
             }
@@ -201,7 +201,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
     /// The role of a Redis cannot change between two writes of a unit. Here that undoes the unit.
     fn check_writable(&mut self) -> CommandResult {
-        self.cx.server().check_writable(self.cx.session.sender).map_err(|error| {
+        self.cx.server().check_writable(self.cx.session.sender()).map_err(|error| {
             let has_own_batch =
                 !self.cx.turn.unit.is_on_worker() && self.cx.queue().gathered().0 > 0;
             if self.has_written || has_own_batch { error.into_limit() } else { error }
@@ -224,7 +224,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
     fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
         let (session, server) = (&mut *self.cx.session, self.cx.turn.server);
-        if session.sender.is_trusted() {
+        if session.sender().is_trusted() {
             // The script comes from a file or a source, which may use the data and nothing else.
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
             return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
@@ -232,7 +232,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let Err(denial) = denial::check_as_admitted(session, spec, args) else {
             return Ok(());
         };
-        let denied = denial.message(session.login.last_seen(), spec);
+        let denied = denial.message(session.user(), spec);
         if self.cx.turn.access.tally.is_new() {
             denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
         }
@@ -301,14 +301,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
                 self.allowance.begin_at(cx.turn.began);
             }
             // The script needs the whole reply, however long it is.
-            let sender = cx.session.sender;
-            if sender == Sender::Client {
-                cx.session.sender = Sender::ForwardingNode;
-            }
+            let call = cx.session.begin_script_call();
             cx.turn.runs_script = true;
             let result = cx.run_part((spec, handler), args, reply);
             cx.turn.runs_script = false;
-            cx.session.sender = sender;
+            cx.session.end_script_call(call);
             if is_on_own_thread {
                 cx.turn.access.records_lock = None;
             }

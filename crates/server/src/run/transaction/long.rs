@@ -125,9 +125,8 @@ impl LongTransaction {
                 .map(|()| cx.turn.unit.catalog().cloned())
         });
         match catalog.zip(result?) {
-            Some((catalog, edited)) if !Arc::ptr_eq(catalog.catalog(), &edited) => {
-                self.commit_with_catalog(server, (catalog, lock), edited, finished, session.sender)
-            }
+            Some((catalog, edited)) if !Arc::ptr_eq(catalog.catalog(), &edited) => self
+                .commit_with_catalog(server, (catalog, lock), edited, finished, session.sender()),
             _ => self.detached.commit(server, lock, &self.keys(), finished),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
 use aryavarth_commands::counts::parse_positive;
 use aryavarth_connections::clients::{Client, ClientId, Origin};
 use aryavarth_data::error::{CommandError, CommandResult};
@@ -34,17 +33,13 @@ struct Filter {
 
 impl Filter {
     fn matches(&self, client: &Client) -> bool {
-        self.id.is_none_or(|id| client.id == id)
+        self.id.is_none_or(|id| client.id() == id)
             && self.kind.is_none_or(|kind| kind == Kind::of(client))
             && self.user.as_ref().is_none_or(|user| client.names().user == *user)
-            && self.peer.as_ref().is_none_or(|peer| client.origin.peer().as_bytes() == peer)
-            && self.local.as_ref().is_none_or(|local| client.origin.local().as_bytes() == local)
-            && self.oldest.is_none_or(|oldest| age(client) >= oldest)
+            && self.peer.as_ref().is_none_or(|peer| client.origin().peer().as_bytes() == peer)
+            && self.local.as_ref().is_none_or(|local| client.origin().local().as_bytes() == local)
+            && self.oldest.is_none_or(|oldest| client.age() >= oldest)
     }
-}
-
-fn age(client: &Client) -> Duration {
-    clock::monotonic().saturating_sub(client.since)
 }
 
 /// `CLIENT KILL ip:port` and `CLIENT KILL filter value [filter value …]`
@@ -118,13 +113,13 @@ fn parse_age(value: &[u8]) -> Result<Duration, CommandError> {
 fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
     let mut killed = 0;
     // The Sentinels of a followed Redis kill all normal clients of its replicas.
-    let is_own = |client: &Client| matches!(client.origin, Origin::Server(_));
+    let is_own = |client: &Client| matches!(client.origin(), Origin::Server(_));
     for client in present(cx).iter().filter(|client| filter.matches(client) && !is_own(client)) {
-        if client.id != cx.session.client.id {
+        if client.id() != cx.session.client().id() {
             cx.server().workers.kill(client);
         } else if filter.oneself == Oneself::Included {
             // The client still gets the reply.
-            cx.session.closing = true;
+            cx.session.close();
         } else {
             continue;
         }

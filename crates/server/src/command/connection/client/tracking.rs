@@ -4,7 +4,6 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use aryavarth_connections::clients::{Caching, Client, ClientId, TrackingMode};
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
@@ -12,9 +11,6 @@ use aryavarth_resp::{Args, Reply};
 
 use super::is_on;
 use crate::run::ServerContext;
-
-/// Memory of a prefix in addition to its bytes.
-const MEMORY_OF_PREFIX: usize = 200;
 
 /// The options of `CLIENT TRACKING`.
 #[derive(Default)]
@@ -141,43 +137,27 @@ pub(super) fn tracking(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let options = parse(cx, args)?;
-    let (server, client) = (cx.server(), Arc::clone(&cx.session.client));
+    let server = cx.server();
     let notifier = &server.notifier;
     if !is_on(args)? {
-        let receiver = &mut cx.session.receiver;
-        if receiver.as_mut().is_some_and(|receiver| receiver.tracking.take().is_some()) {
-            receiver.iter_mut().for_each(|receiver| receiver.prefixes = 0);
-            let table = notifier.tracking.stop(&client);
+        if let Some(table) = notifier.stop_tracking(cx.session) {
             server.jobs.run_in_background(Box::new(move |_| drop(table)));
-            notifier.switch();
-            receiver.take_if(|receiver| receiver.is_idle());
         }
         reply.ok();
         return Ok(());
     }
-    let caching = check(&options, mode(cx))?;
+    let caching = check(&options, cx.session.tracking())?;
     if options.is_broadcast {
-        check_prefixes(&notifier.tracking.prefixes(client.id), &options.prefixes)?;
+        check_prefixes(&notifier.tracking().prefixes(cx.session.client().id()), &options.prefixes)?;
     }
     let Options { target, mut prefixes, is_broadcast, skips_own, .. } = options;
-    notifier.tracking.start(&client, target);
     if is_broadcast && prefixes.is_empty() {
         prefixes.push(b"");
     }
-    let added = prefixes.iter().filter(|prefix| notifier.tracking.add_prefix(client.id, prefix));
-    let memory: usize = added.map(|prefix| prefix.len() + MEMORY_OF_PREFIX).sum();
-    client.tracks_prefixes.store(is_broadcast, Ordering::Relaxed);
     let mode = TrackingMode { caching, is_exception: false, is_broadcast, skips_own };
-    let receiver = cx.session.receiver.get_or_insert_default();
-    receiver.tracking = Some(mode);
-    receiver.prefixes += memory;
-    notifier.switch();
+    notifier.start_tracking(cx.session, mode, target, &prefixes);
     reply.ok();
     Ok(())
-}
-
-fn mode(cx: &ServerContext<'_, '_>) -> Option<TrackingMode> {
-    cx.session.receiver.as_ref()?.tracking
 }
 
 /// `CLIENT CACHING YES|NO`
@@ -186,8 +166,7 @@ pub(super) fn caching(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let receiver = cx.session.receiver.as_mut();
-    let Some(mode) = receiver.and_then(|receiver| receiver.tracking.as_mut()) else {
+    let Some(mode) = cx.session.tracking() else {
         return Err(CommandError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
              or OPTOUT mode enabled",
@@ -205,7 +184,7 @@ pub(super) fn caching(
             ));
         }
         (false, false) => return Err(CommandError::Syntax),
-        _ => mode.is_exception = true,
+        _ => cx.session.begin_caching_exception(),
     }
     reply.ok();
     Ok(())
@@ -217,7 +196,7 @@ pub(super) fn get_redirection(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.integer(cx.session.client.redirection.load(Ordering::Relaxed));
+    reply.integer(cx.session.client().redirection());
     Ok(())
 }
 
@@ -227,14 +206,14 @@ pub(super) fn tracking_info(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let client = &cx.session.client;
-    let is_broken = client.has_broken_redirection.load(Ordering::Relaxed);
-    let flags = mode(cx).map_or_else(|| vec!["off"], |mode| flags(mode, is_broken));
-    let prefixes = cx.server().notifier.tracking.prefixes(client.id);
+    let client = cx.session.client();
+    let is_broken = client.has_broken_redirection();
+    let flags = cx.session.tracking().map_or_else(|| vec!["off"], |mode| flags(mode, is_broken));
+    let prefixes = cx.server().notifier.tracking().prefixes(client.id());
     reply.map(3);
     reply.field("flags").set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.field("redirect").integer(client.redirection.load(Ordering::Relaxed));
+    reply.field("redirect").integer(client.redirection());
     reply.field("prefixes").bulks(&prefixes);
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_connections::clients::Kind;
+use aryavarth_connections::clients::{ConnectionEvent, Kind};
 use aryavarth_connections::stats::{CommandTotals, Stats, hit_ratio};
 use aryavarth_settings::Switch;
 
@@ -19,7 +19,7 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
     let errors: u64 = stats.errors().values().sum();
     page.heading("Stats");
-    page.line("total_connections_received", load(&server.clients.accepted));
+    page.line("total_connections_received", server.clients.total(ConnectionEvent::Accepted));
     page.line("total_commands_processed", counts.commands);
     page.line("instantaneous_ops_per_sec", rates.commands.round());
     page.line("total_net_input_bytes", counts.received);
@@ -28,33 +28,39 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("total_net_repl_output_bytes", 0);
     page.line("instantaneous_input_kbps", format_args!("{:.2}", rates.received / 1024.0));
     page.line("instantaneous_output_kbps", format_args!("{:.2}", rates.sent / 1024.0));
-    page.line("rejected_connections", load(&server.clients.refused));
+    page.line("rejected_connections", server.clients.total(ConnectionEvent::Refused));
     page.line("sync_full", load(&server.primary.syncs.full));
     page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
     page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
     page.line("expired_keys", stats.expired(store.expired_keys));
     page.line("evicted_keys", load(&server.data.eviction.evicted));
-    page.line("evicted_clients", load(&server.clients.eviction.evicted));
+    page.line("evicted_clients", server.clients.total(ConnectionEvent::Evicted));
     let (current, total) = server.data.limit.exceeded_for();
     page.line("total_eviction_exceeded_time", total.as_millis());
     page.line("current_eviction_exceeded_time", current.as_millis());
     page.line("keyspace_hits", counts.hits);
     page.line("keyspace_misses", counts.misses);
-    let registry = &server.notifier.registry;
+    let registry = server.notifier.registry();
     page.line("pubsub_channels", registry.len(Kind::Channel));
     page.line("pubsub_patterns", registry.len(Kind::Pattern));
     page.line("pubsubshard_channels", registry.len(Kind::Shard));
     page.line("latest_fork_usec", 0);
     page.line("total_forks", 0);
     page.line("migrate_cached_sockets", 0);
-    let tracking = server.notifier.tracking.size();
+    let tracking = server.notifier.tracking().size();
     page.line("tracking_total_keys", tracking.keys);
     page.line("tracking_total_items", tracking.items);
     page.line("tracking_total_prefixes", tracking.prefixes);
     page.line("unexpected_error_replies", 0);
     page.line("total_error_replies", errors);
-    page.line("client_query_buffer_limit_disconnections", load(&server.clients.over_query_limit));
-    page.line("client_output_buffer_limit_disconnections", load(&server.clients.over_output_limit));
+    page.line(
+        "client_query_buffer_limit_disconnections",
+        server.clients.total(ConnectionEvent::OverQueryLimit),
+    );
+    page.line(
+        "client_output_buffer_limit_disconnections",
+        server.clients.total(ConnectionEvent::OverOutputLimit),
+    );
     page.line("acl_access_denied_auth", counts.denied_logins);
     page.line("aryavarth_unknown_commands", stats.unknown());
     let requests = stats.data_requests();

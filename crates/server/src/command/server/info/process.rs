@@ -64,19 +64,14 @@ fn listener(address: &str) -> String {
 /// `# Clients`
 pub(super) fn clients(page: &mut Page, server: &Server) {
     let all = server.clients.all();
-    let most =
-        |of: fn(&aryavarth_connections::clients::Client) -> &std::sync::atomic::AtomicUsize| {
-            let load = |client| of(client).load(std::sync::atomic::Ordering::Relaxed);
-            all.iter().map(|client| load(&**client)).max().unwrap_or(0)
-        };
     page.heading("Clients");
     page.line("connected_clients", server.clients.count());
     page.line("cluster_connections", 0);
     page.line("maxclients", server.config.hot().max_clients());
-    page.line("client_recent_max_input_buffer", most(|client| &client.input));
-    page.line("client_recent_max_output_buffer", most(|client| &client.output));
-    page.line("blocked_clients", all.iter().filter(|client| client.blocked.is_on()).count());
-    page.line("tracking_clients", server.notifier.tracking.clients());
+    page.line("client_recent_max_input_buffer", server.clients.largest_input());
+    page.line("client_recent_max_output_buffer", server.clients.largest_output());
+    page.line("blocked_clients", all.iter().filter(|client| client.is_blocked()).count());
+    page.line("tracking_clients", server.notifier.tracking().clients());
     page.line("pubsub_clients", all.iter().filter(|client| client.is_subscriber()).count());
     page.line("clients_in_timeout_table", 0);
     page.line("total_blocking_keys", page.awaited_keys);

@@ -293,7 +293,7 @@ impl Observer for Feed {
 
 impl History {
     fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
-        self.replicas.iter_mut().find(|replica| replica.client.id == client)
+        self.replicas.iter_mut().find(|replica| replica.client.id() == client)
     }
 
     /// Appends the changes of a batch that has no span.

@@ -74,7 +74,8 @@ impl Feed {
         };
         self.grown.wait_while_for(&mut history, must_wait, timeout);
         let History { replicas, backlog, .. } = &mut *history;
-        let replica = replicas.iter_mut().find(|it| it.client.id == client).ok_or("it has left")?;
+        let replica =
+            replicas.iter_mut().find(|it| it.client.id() == client).ok_or("it has left")?;
         let bytes = match replica.phase {
             Phase::Dropped(why) => return Err(why),
             Phase::Online => backlog.piece_at(replica.sent).to_vec(),
@@ -103,7 +104,7 @@ impl Feed {
 
     pub fn remove(&self, client: ClientId) {
         let mut history = self.history.lock();
-        history.replicas.retain(|replica| replica.client.id != client);
+        history.replicas.retain(|replica| replica.client.id() != client);
         history.last_followed = clock::monotonic();
         history.trim();
         self.timely.store(history.count_timely(), Ordering::Relaxed);
