@@ -6,8 +6,12 @@ use std::time::Duration;
 use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::{NodeId, Reachability, ShardId};
 
-use crate::heartbeat::{FAILURE_TIMEOUT, relay};
-use crate::{ClusterNode, Later, LocalShards, Member, Views};
+use crate::host::Later;
+use crate::local_shards::LocalShards;
+use crate::member::Member;
+use crate::node::ClusterNode;
+use crate::timeouts::FAILURE_TIMEOUT;
+use crate::view::Views;
 
 /// The server's handle to its node.
 #[derive(Debug)]
@@ -70,7 +74,7 @@ impl Clustered {
         // A firewall may block only the connections that this node opens.
         let is_missed = |member: &Arc<Member>| {
             let leader = member.leader_of(group.shard());
-            leader.is_some_and(|leader| relay::misses(&member.known(), leader, member.id()))
+            leader.is_some_and(|leader| member.is_missed_by(leader))
         };
         stays && (group.misses_leader() || self.member().is_some_and(is_missed))
     }
@@ -82,7 +86,7 @@ impl Clustered {
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
         let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
         // Right after a start the node checks its replicas itself, and the status may be older.
-        member.knowledge.since.elapsed() > self.timing.of(FAILURE_TIMEOUT)
+        member.uptime() > self.timing.of(FAILURE_TIMEOUT)
             && is_behind(member.id())
             && reachable.any(|(node, _)| !is_behind(*node))
     }
@@ -91,7 +95,7 @@ impl Clustered {
     /// calls have no effect.
     pub fn stop_when_safe(&self, stop: impl FnOnce() + Send + 'static) {
         let Some(member) = self.member().cloned() else { return stop() };
-        if member.lifetime.request_stop() {
+        if member.request_stop() {
             crate::tasks::begin(&self.runtime, async move {
                 member.await_other_copies().await;
                 stop();
@@ -118,7 +122,7 @@ impl Clustered {
         let member = self.member().cloned();
         Box::pin(async move {
             match member {
-                Some(member) => member.follower_reads.catch_up(shard).await.is_ok(),
+                Some(member) => member.catch_up(shard).await.is_ok(),
                 None => false,
             }
         })
@@ -127,10 +131,10 @@ impl Clustered {
     /// Ends when corrupt records were written again, or after `limit`. `None` without other nodes.
     pub fn next_repair(&self, limit: Duration) -> Option<Later<()>> {
         self.views.newest().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
-        let repairs = Arc::clone(&self.member()?.corruption.repairs);
+        let member = Arc::clone(self.member()?);
         // A task, so that any thread can wait for it.
         let task = crate::tasks::begin(&self.runtime, async move {
-            let _ = tokio::time::timeout(limit, repairs.await_rewrite()).await;
+            let _ = tokio::time::timeout(limit, member.await_repair()).await;
         });
         Some(Box::pin(async move { drop(task.await) }))
     }
@@ -138,7 +142,7 @@ impl Clustered {
     /// Reports the error of a read, so that a corrupt record is repaired at once.
     pub fn note_failed_read(&self, error: &aryavarth::Error) {
         if let Some(member) = self.member() {
-            member.corruption.note_failed_read(error);
+            member.note_failed_read(error);
         }
     }
 }

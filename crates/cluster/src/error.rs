@@ -1,10 +1,8 @@
 //! Why a node cannot start, join or go on. Each message says what the operator can do.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aryavarth_topology::{Mode, NodeId, ShardId};
-
-use crate::data_dir::DataDir;
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -110,9 +108,9 @@ impl NodeError {
     }
 
     /// The store waits to be replaced, and the settings do not allow it.
-    pub(crate) fn awaits_replacement(data_dir: &DataDir) -> NodeError {
+    pub(crate) fn awaits_replacement(directory: &Path) -> NodeError {
         NodeError::NotNow {
-            directory: data_dir.directory().to_owned(),
+            directory: directory.to_owned(),
             detail: "the store is corrupt and waits to be replaced: start the node with `on-damage` set to \
                      `replace`",
         }

@@ -8,7 +8,8 @@ use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
-use crate::{NodeError, Policy};
+use crate::error::NodeError;
+use crate::options::Policy;
 
 /// A boxed future.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;

@@ -5,7 +5,7 @@
 //! functions), `aryavarth-settings` and the engine. It knows no commands, sessions or client
 //! sockets: what it needs of the server around it is the trait [`Host`].
 //!
-//! Begin reading at `node.rs` (from start to stop) and `member.rs` (the parts of a
+//! Begin reading at `node.rs` (from start to stop) and `member/mod.rs` (the parts of a
 //! member). Each folder opens with a table of its files.
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
@@ -17,9 +17,14 @@ pub mod simulation;
 pub mod tasks;
 
 mod backup;
+mod base;
 mod clustered;
+mod context;
+mod corruption;
 mod data_dir;
 mod error;
+mod exclusion;
+mod files;
 mod health;
 mod heartbeat;
 mod host;
@@ -27,11 +32,15 @@ mod idle_watch;
 mod knowledge;
 mod leadership;
 mod lifetime;
+mod local_shards;
 mod member;
 mod membership;
+mod messages;
+mod meta_client;
 mod meta_group;
 mod node;
 mod options;
+mod own_heartbeats;
 mod peers;
 mod placement;
 mod planted;
@@ -39,8 +48,8 @@ mod recovery;
 mod repair;
 mod sentinel_addresses;
 mod shards;
-#[cfg(test)]
-mod tests;
+mod slots;
+mod timeouts;
 mod upgrade;
 mod usage;
 mod view;
@@ -50,21 +59,20 @@ pub use aryavarth_topology::{Start, status};
 pub use backup::shard_backup::{NoBackup, ShardBackup};
 pub use backup::store_backup::NotWhole;
 pub use clustered::{Clustered, Standings};
+pub use context::NodeContext;
 pub use data_dir::DataDir;
 pub use error::NodeError;
+pub use files::identity_file::refuse_directory_of_node;
 pub use health::assessment::LOST_MAJORITY_ADVICE;
-pub use health::local::LocalHealth;
 pub use host::{Host, Later};
+pub use local_shards::{Authority, LocalShard, LocalShards};
 pub use member::Member;
-pub use membership::identity_file::refuse_directory_of_node;
-pub use node::{ClusterNode, NodeContext, runtime};
+pub use messages::{AdminRequest, CLIENT_REQUESTS, reason_to_retry, retry_later};
+pub use node::{ClusterNode, recover, runtime};
 pub use options::{ClusterOptions, Policy};
-pub use peers::client::Peers;
-pub use peers::messages::{AdminRequest, CLIENT_REQUESTS, reason_to_retry, retry_later};
-pub use recovery::{Recovery, recover};
+pub use recovery::Recovery;
 pub use repair::replacement::{awaits_first_replica, open_or_replace};
 pub use sentinel_addresses::SentinelAddresses;
-pub use shards::local_shards::{Authority, LocalShard, LocalShards};
-pub use shards::slots::Slots;
+pub use slots::Slots;
 pub use status::{ClusterStatus, Summary};
 pub use view::{ClusterView, Views};

@@ -14,18 +14,16 @@ use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Quantity, To
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::heartbeat::{FAILURE_TIMEOUT, is_removed};
-use crate::knowledge::Knowledge;
-use crate::membership::saved_topology;
-use crate::node::NodeContext;
-use crate::peers::client::Peers;
-use crate::peers::messages::PeerRequest;
-use crate::peers::requests::MAJORITY_TIMEOUT;
-use crate::recovery::exclusion;
-use crate::reserved;
+use crate::files::saved_topology;
+use crate::files::version_file::VersionFile;
+use crate::knowledge::{Knowledge, is_removed};
+use crate::messages::PeerRequest;
+use crate::peers::Peers;
 use crate::tasks::{all, spawn};
-use crate::upgrade::version_file::VersionFile;
+use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT};
+use crate::{exclusion, reserved};
 
 /// Follows the topology, and changes it if this node leads the meta group.
 pub(crate) struct MetaGroup {
@@ -231,6 +229,12 @@ impl MetaGroup {
 
     pub(crate) fn is_led_here(&self) -> bool {
         self.context.shards.of(META_GROUP).lease().is_some()
+    }
+
+    /// Takes a topology that another node has sent.
+    pub(crate) fn adopt(&self, encoded: &[u8]) -> Result<(), NodeError> {
+        self.note_topology(Topology::decode(encoded)?);
+        Ok(())
     }
 }
 

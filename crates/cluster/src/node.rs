@@ -7,7 +7,7 @@
 //!                   ── Start::Resume ─▶ waits for CLUSTER MEET
 //! ```
 //!
-//! What it does as a member begins in `member.rs`.
+//! What it does as a member begins in `member/mod.rs`.
 
 use std::fmt;
 use std::num::NonZero;
@@ -16,35 +16,33 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth_replication::{Timeout, send_join_request};
-use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding};
+use aryavarth_topology::shared::ProfileGroup;
+use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding, Topology};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::Start;
+use crate::context::NodeContext;
 use crate::error::NodeError;
+use crate::files::identity_file::{IdentityFile, Phase};
+use crate::files::saved_topology;
+use crate::host::Host;
+use crate::local_shards::LocalShards;
 use crate::member::Member;
-use crate::membership::identity_file::{IdentityFile, Phase};
-use crate::membership::joining::{Asked, Contacts};
+use crate::membership::joining::{self, Asked, Contacts};
 use crate::membership::waiting::{EndOfWait, InitRequest, Waiter};
-use crate::membership::{joining, saved_topology};
-use crate::peers::messages::{PeerRequest, WaitingNode, encode};
+use crate::messages::{AdminRequest, PeerRequest, WaitingNode, encode};
+use crate::options::ClusterOptions;
+use crate::recovery::Recovery;
+use crate::status::ClusterStatus;
 use crate::tasks::begin;
-use crate::{ClusterOptions, Host, LocalShards, Start, Views};
+use crate::view::Views;
 
 /// Most threads for replication and other work between nodes.
 const MAX_THREADS: usize = 2;
 /// Timeout when asking another process which node it is.
 const GREETING: Timeout = Timeout::from_secs(3);
-
-/// What all parts of a node share.
-#[derive(Clone)]
-pub struct NodeContext {
-    pub options: Arc<ClusterOptions>,
-    pub store: KvStore,
-    pub shards: Arc<LocalShards>,
-    pub views: Arc<Views>,
-    pub host: Arc<dyn Host>,
-}
 
 /// A node, which may not belong to a cluster yet.
 pub struct ClusterNode {
@@ -170,7 +168,7 @@ impl ClusterNode {
                 Ok(())
             }
             (Some(IdentityFile { phase: Phase::Replacing { .. }, .. }), _) => {
-                Err(NodeError::awaits_replacement(data_dir))
+                Err(NodeError::awaits_replacement(data_dir.directory()))
             }
             (
                 Some(identity_file @ IdentityFile { phase: Phase::Member { node, .. }, .. }),
@@ -399,7 +397,7 @@ impl ClusterNode {
     }
 
     /// The member, or an error that says how the node gets a cluster.
-    pub(crate) fn member_or_advice(&self) -> Result<&Arc<Member>, NodeError> {
+    fn member_or_advice(&self) -> Result<&Arc<Member>, NodeError> {
         let advice = if self.awaits_init() { NodeError::AwaitsInit } else { NodeError::NoCluster };
         self.member.get().ok_or(advice)
     }
@@ -432,4 +430,46 @@ impl ClusterNode {
             runtime.shutdown_timeout(Duration::from_secs(2));
         }
     }
+
+    /// Executes an operator's request. Returns when it is in the log of the meta group, or when it
+    /// is done if that is quick. Blocks.
+    pub fn request(&self, request: AdminRequest) -> Result<(), NodeError> {
+        self.handle().block_on(self.send_admin_request(request))
+    }
+
+    /// As [`request`](ClusterNode::request), without blocking.
+    pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
+        self.member_or_advice()?.send_admin_request(request).await
+    }
+
+    /// The state of the cluster, from the leader of the meta group; if there is none, as this node
+    /// knows it. Blocks.
+    pub fn status(&self) -> Result<ClusterStatus, NodeError> {
+        self.handle().block_on(self.collect_status())
+    }
+
+    pub(crate) async fn collect_status(&self) -> Result<ClusterStatus, NodeError> {
+        self.member_or_advice()?.status().await
+    }
+
+    /// The settings and users of the reachable nodes of a status. Blocks.
+    pub fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+        let collect = |member: &Arc<Member>| self.handle().block_on(member.profiles(status));
+        self.member().map(collect).unwrap_or_default()
+    }
+
+    /// The topology that the leader of the meta group knows. This node adopts it. Blocks.
+    pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
+        let member = self.member_or_advice()?;
+        self.handle().block_on(member.fetch_topology())
+    }
+}
+
+/// Plans a recovery, and executes it if `code` is that of the plan.
+///
+/// # Errors
+/// [`NodeError::Refused`] if all groups have a majority, if a survivor reaches a lost node, or if the
+/// code is that of another plan. Nothing has changed then. Other errors say how to continue.
+pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery, NodeError> {
+    node.member_or_advice()?.recover(code).await
 }

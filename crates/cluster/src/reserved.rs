@@ -19,10 +19,9 @@ use aryavarth_replication::{Owner, Sections, split};
 use aryavarth_topology::reserved::{changes_head, shard_of_changes};
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot, Topology};
 
-pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
+use crate::slots::{Slots, slots_of};
 
-use crate::Slots;
-use crate::shards::splitting;
+pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
 
 /// The topology, encoded by [`Topology::encode`](aryavarth_topology::Topology::encode).
 pub const TOPOLOGY: &[u8] = b"\0aryavarth\0topology";
@@ -76,7 +75,7 @@ fn reserved_section(group: ShardId) -> u16 {
 pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
     Arc::new(move |shard, split_off| {
         let reserved = reserved_section(shard)..=reserved_section(shard);
-        let all = splitting::slots_of(&slots, shard, split_off).into_iter().chain([reserved]);
+        let all = slots_of(&slots, shard, split_off).into_iter().chain([reserved]);
         all.map(|sections| *sections.start()..sections.end() + 1).collect()
     })
 }

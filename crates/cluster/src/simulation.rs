@@ -7,7 +7,7 @@ use aryavarth_replication::simulation::SimNetwork;
 use aryavarth_replication::{EngineStore, Node, NodeConfig, NodeStore, PeerHandler};
 use aryavarth_topology::NodeId;
 
-use crate::NodeError;
+use crate::error::NodeError;
 
 /// Observes what the groups of a node do to their logs.
 pub trait Watcher: fmt::Debug + Send + Sync {

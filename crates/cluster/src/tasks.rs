@@ -5,7 +5,7 @@ use std::future::Future;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::NodeError;
+use crate::error::NodeError;
 
 pub fn begin<T>(threads: &Handle, task: T) -> JoinHandle<T::Output>
 where

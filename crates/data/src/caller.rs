@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use aryavarth_acl::Login;
 use aryavarth_settings::Routing;
@@ -10,7 +9,7 @@ use aryavarth_write_path::ClientId;
 
 use crate::Data;
 use crate::fieldsets::Fieldsets;
-use crate::scope::Scope;
+use crate::scope::{ReadFrom, Scope};
 
 /// The part of a session that a command of a data type may use.
 pub struct Caller<'c> {
@@ -92,20 +91,6 @@ impl Sender {
     pub fn is_trusted(self) -> bool {
         matches!(self, Sender::Node | Sender::Server)
     }
-}
-
-/// Which replicas may answer a client's reads, in a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadFrom {
-    #[default]
-    Leader,
-    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
-    Local,
-    /// Any replica that is fresh enough.
-    Replicas {
-        /// Maximum staleness; `None` for the setting `replica-max-staleness`.
-        max_staleness: Option<Duration>,
-    },
 }
 
 /// The keys that the commands of one thread have found, and missed.

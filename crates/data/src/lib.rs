@@ -31,8 +31,9 @@ pub mod sweep;
 pub mod testing;
 pub mod write_lock;
 
-pub use self::caller::{Caller, ClientFlags, Lookups, ReadFrom, Sender};
+pub use self::caller::{Caller, ClientFlags, Lookups, Sender};
 pub use self::data::{Data, Parts};
 pub use self::handles::context::Context;
 pub use self::host::Host;
+pub use self::scope::ReadFrom;
 pub use self::shutdown::Shutdown;

@@ -12,14 +12,15 @@
 //! A client that asks all nodes therefore sees each key once. Keys that the server stores for
 //! itself are never included.
 
-use crate::Data;
+use std::time::Duration;
+
 use aryavarth::{Keyspace, KeyspaceNumber};
 use aryavarth_cluster::{LocalShards, reserved};
 use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot, hash_tag};
 use aryavarth_values::glob::{self, Prefix};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::ReadFrom;
+use crate::Data;
 use crate::error::CommandError;
 
 /// The error for a client that would take the keys of one node for all.
@@ -34,6 +35,20 @@ pub(crate) fn key_with_slot_of(pattern: &[u8]) -> Option<&[u8]> {
         Prefix::Opens(start) if hash_tag(start).len() < start.len() => Some(start),
         Prefix::Opens(_) | Prefix::Every => None,
     }
+}
+
+/// Which replicas may answer a client's reads, in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadFrom {
+    #[default]
+    Leader,
+    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
+    Local,
+    /// Any replica that is fresh enough.
+    Replicas {
+        /// Maximum staleness; `None` for the setting `replica-max-staleness`.
+        max_staleness: Option<Duration>,
+    },
 }
 
 /// A set of keys.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aryavarth_settings::Config;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::system::{self, kibibytes, read};
 
@@ -180,6 +181,12 @@ fn memory_pages() -> Option<(u64, u64)> {
 fn open_files() -> u64 {
     // The directory is open itself while it is read.
     std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count().saturating_sub(1) as u64)
+}
+
+/// The CPU time that this thread has used. Each call is a system call.
+pub fn thread_cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(test)]

@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
-
 use crate::wait::TIMEOUT;
 
 const GOAL: Duration = Duration::from_millis(100);
@@ -17,9 +15,4 @@ pub fn assert_undisturbed(waited: Duration) {
     let limit = if cfg!(debug_assertions) { TIMEOUT } else { GOAL };
     // `.ci/run goals` knows a missed goal by the first words.
     assert!(waited < limit, "another client waited {waited:?}; the limit is {limit:?}");
-}
-
-/// The time that this thread has run. Other work on the machine does not add to it.
-pub fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
 }

@@ -30,7 +30,7 @@ mod watch;
 
 pub use cluster::{TestCluster, Timeouts};
 pub use connection::Connection;
-pub use delay::{assert_undisturbed, thread_cpu_time};
+pub use delay::assert_undisturbed;
 pub use ports::{free_port, is_port_free};
 pub use process::{Log, Process, program, send_signal};
 pub use reply::{Reply, request, take};

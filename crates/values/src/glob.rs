@@ -443,7 +443,7 @@ mod tests {
     fn no_pattern_takes_long() {
         let text = vec![b'a'; MAX_TEXT];
         let half = MAX_TEXT / 2;
-        let begun = aryavarth_testkit::thread_cpu_time();
+        let begun = aryavarth_os::process::thread_cpu_time();
         for pattern in [
             [b"*", &b"a".repeat(half)[..], b"b*"].concat(),
             [b"*", &b"?".repeat(half)[..], b"b*"].concat(),
@@ -453,7 +453,7 @@ mod tests {
         ] {
             assert!(!matches(&pattern, &text));
         }
-        let took = aryavarth_testkit::thread_cpu_time() - begun;
+        let took = aryavarth_os::process::thread_cpu_time() - begun;
         assert!(took < std::time::Duration::from_secs(60), "{took:?}");
     }
 

@@ -14,6 +14,8 @@ pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
     if files.is_empty() {
         return vec![format!("{name}: must have no cycles, but is no crate")];
     }
+    let library = files.iter().find(|file| file.in_crate().1 == "src/lib.rs");
+    let origins = library.map(|&file| origins(&file.text)).unwrap_or_default();
     let mut imports = Imports::new();
     for file in files {
         let path = &file.in_crate().1["src/".len()..];
@@ -29,6 +31,7 @@ pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
         for root in &roots {
             for (at, _) in code.match_indices(root) {
                 for imported in first_segments(&code[at + root.len()..]) {
+                    let imported = origins.get(imported).copied().unwrap_or(imported);
                     let place = || format!("{}:{}", file.path, code[..=at].lines().count());
                     imports.entry((module, imported.to_owned())).or_insert_with(place);
                 }
@@ -38,6 +41,18 @@ pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
     imports.retain(|(from, _), _| *from != name);
     let cyclic = imports.iter().filter(|((from, to), _)| from != to && reaches(&imports, to, from));
     cyclic.map(|((from, to), place)| format!("{place}: {from} imports {to} in a cycle")).collect()
+}
+
+/// The module of each name that the root of a crate exports again.
+fn origins(root: &str) -> BTreeMap<&str, &str> {
+    let mut origins = BTreeMap::new();
+    for (path, _) in root.split("pub use ").skip(1).filter_map(|text| text.split_once(';')) {
+        let path = path.trim_start_matches("self::").trim_start_matches("crate::");
+        let names = path.rsplit("::").next().map(first_segments).unwrap_or_default();
+        let names = names.into_iter().filter(|name| !name.is_empty());
+        origins.extend(names.map(|name| (name, leading_identifier(path))));
+    }
+    origins
 }
 
 /// `a` for a text that begins with `a::b`; `a` and `d` for `{a::{b, c}, d}`.
@@ -91,6 +106,16 @@ mod tests {
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
+    }
+
+    #[test]
+    fn a_name_that_the_root_exports_counts_as_its_module() {
+        let files = [
+            ("crates/x/src/lib.rs", "pub use self::a::part::{A, Other};"),
+            ("crates/x/src/a.rs", "use crate::b::B;"),
+            ("crates/x/src/b.rs", "use crate::Other;"),
+        ];
+        assert_eq!(check(&Tree::of(&files), "x", &[]).len(), 2);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tonic"
 
 /// Crates whose top-level modules have an order. The module with the name of the crate holds the
 /// state of all features, and may import them.
-pub const WITHOUT_CYCLES: &[&str] = &["server", "connections", "data", "commands"];
+pub const WITHOUT_CYCLES: &[&str] = &["server", "connections", "data", "commands", "cluster"];
 /// Folders whose modules each have their own place in that order.
 pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
 

@@ -9,8 +9,9 @@ use aryavarth::KvStore;
 use aryavarth_replication::{Term, split};
 use aryavarth_topology::{Address, NodeId, ShardId, Slot};
 
-use crate::shards::splitting;
-use crate::{Authority, Clustered};
+use crate::clustered::Clustered;
+use crate::local_shards::Authority;
+use crate::slots::slots_of;
 
 /// Why a backup cannot begin or end here.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -72,7 +73,7 @@ impl Clustered {
         store: &KvStore,
         shard: ShardId,
     ) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
-        Ok(splitting::slots_of(self.shards.slots(), shard, &split::split_off(store, shard)?))
+        Ok(slots_of(self.shards.slots(), shard, &split::split_off(store, shard)?))
     }
 
     /// The address for clients of the shard's leader, if another node is known to lead it.

@@ -14,7 +14,7 @@ use aryavarth::KvStore;
 use aryavarth_topology::{META_GROUP, ShardId};
 use futures_util::future::join_all;
 
-use crate::Clustered;
+use crate::clustered::Clustered;
 
 /// Why a copy would be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

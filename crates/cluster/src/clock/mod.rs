@@ -4,10 +4,8 @@
 //! |---|---|
 //! | `mod.rs` | the clocks of this host: monotonic for durations, wall clock for people |
 //! | `shared_clock.rs` | the clock by which keys expire, kept equal on all nodes |
-//! | `time_marks.rs` | the time up to which a shard may show keys as expired, replicated with the shard |
 
 pub(crate) mod shared_clock;
-pub(crate) mod time_marks;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -34,12 +32,6 @@ pub fn monotonic() -> Duration {
         return host.now();
     }
     let time = clock_gettime(CLOCK);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
-/// The CPU time that this thread has used. Each call is a system call.
-pub fn thread_cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 

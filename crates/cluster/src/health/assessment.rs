@@ -18,12 +18,11 @@ use aryavarth_topology::{
 };
 
 use crate::clock::shared_clock::Offset;
-use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::peers::messages::{Heartbeat, LeaderReport};
-use crate::repair::differences::Difference;
+use crate::messages::{Difference, Heartbeat, LeaderReport};
 use crate::status::{
     Condition, Copies, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
 };
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// A shard without a leader is reported after this time: an election takes less.
 const ELECTION: Timeout = Timeout::from_secs(2);
@@ -49,23 +48,6 @@ pub(crate) struct Evidence<'n> {
     pub led: BTreeMap<ShardId, (NodeId, &'n LeaderReport)>,
     /// Nodes whose new copy of a shard made no progress.
     pub stalled: BTreeMap<NodeId, ShardId>,
-}
-
-/// The leaders of shards, by the heartbeats of nodes that answer.
-pub(crate) fn leaders<'n>(
-    heartbeats: impl IntoIterator<Item = (NodeId, &'n Heartbeat)>,
-    answers: impl Fn(NodeId) -> bool,
-) -> BTreeMap<ShardId, (NodeId, &'n LeaderReport)> {
-    let mut leaders: BTreeMap<ShardId, (NodeId, &LeaderReport)> = BTreeMap::new();
-    for (node, heartbeat) in heartbeats {
-        for led in heartbeat.led.iter().filter(|_| answers(node)) {
-            let shard = ShardId(led.shard);
-            if leaders.get(&shard).is_none_or(|(_, known)| known.term < led.term) {
-                leaders.insert(shard, (node, led));
-            }
-        }
-    }
-    leaders
 }
 
 /// Why a follower could not replace another copy now, by the report of its leader, and by how long.

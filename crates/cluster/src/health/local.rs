@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock::shared_clock::SharedClock;
+use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
 use crate::health::packet_loss::LargePackets;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
-use crate::peers::messages::Health;
+use crate::messages::Health;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -23,7 +23,7 @@ pub(crate) enum Liveness {
 }
 
 /// What this node has found out about itself.
-pub struct LocalHealth {
+pub(crate) struct LocalHealth {
     context: NodeContext,
     node: Arc<Node>,
     lifetime: Arc<Lifetime>,
@@ -64,7 +64,7 @@ impl LocalHealth {
     }
 
     /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
-    pub fn clock_error(&self) -> Option<i64> {
+    pub(crate) fn clock_error(&self) -> Option<i64> {
         self.shared_clock.wall_error()
     }
 
@@ -102,17 +102,17 @@ impl LocalHealth {
     }
 
     /// Replicas that have not caught up yet since the start.
-    pub fn replicas_behind(&self) -> usize {
+    pub(crate) fn replicas_behind(&self) -> usize {
         self.behind.load(Ordering::Relaxed)
     }
 
     /// Whether replicas here have stopped because the disk is full.
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Sets what heartbeats say about the backup of this node.
-    pub fn report_backup_problem(&self, problem: Option<String>) {
+    pub(crate) fn report_backup_problem(&self, problem: Option<String>) {
         *self.backup_problem.lock() = problem;
     }
 

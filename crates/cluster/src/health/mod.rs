@@ -4,16 +4,12 @@
 //! |---|---|
 //! | `assessment.rs` | missing copies, shards that are down, and what to do about them |
 //! | `disk_speed.rs` | whether the disk of this node is slow |
-//! | `graceful_stop.rs` | a node that is asked to stop waits for the copies that must replace it |
 //! | `local.rs` | what this node has found out about itself |
 //! | `packet_loss.rs` | whether the large packets of this node are lost |
 //! | `profiles.rs` | the settings and users of all nodes |
-//! | `report.rs` | `CLUSTER STATUS`: all nodes and shards with their figures |
 
 pub(crate) mod assessment;
 pub(crate) mod disk_speed;
-mod graceful_stop;
 pub(crate) mod local;
 pub(crate) mod packet_loss;
-mod profiles;
-pub(crate) mod report;
+pub(crate) mod profiles;

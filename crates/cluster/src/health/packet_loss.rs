@@ -17,7 +17,7 @@ use crate::health::local::LocalHealth;
 use crate::idle_watch::IdleWatch;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
-use crate::peers::client::Peers;
+use crate::peers::Peers;
 use crate::tasks::spawn;
 
 const INTERVAL: Timeout = Timeout::from_millis(500);

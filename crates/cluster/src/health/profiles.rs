@@ -7,15 +7,15 @@ use std::sync::Arc;
 use aryavarth_topology::NodeId;
 use aryavarth_topology::shared::ProfileGroup;
 
-use crate::Host;
-use crate::peers::client::Peers;
-use crate::peers::messages::{PeerRequest, PeerResponse};
-use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::host::Host;
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::peers::Peers;
 use crate::status::ClusterStatus;
 use crate::tasks::spawn;
+use crate::timeouts::PROMPT_TIMEOUT;
 
 /// The profiles of the reachable nodes. A group is left out if its first node does not answer.
-pub(super) async fn collect(
+pub(crate) async fn collect(
     host: &Arc<dyn Host>,
     peers: &Arc<Peers>,
     status: &ClusterStatus,

@@ -16,11 +16,13 @@ use aryavarth_topology::{
 };
 use tokio::time::Instant;
 
-use crate::health::assessment::{Evidence, lacks_majority, leaders};
-use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay, votes_in_meta};
-use crate::knowledge::{Knowledge, Known};
+use crate::health::assessment::{Evidence, lacks_majority};
+use crate::heartbeat::may_return;
+use crate::knowledge::last_seen::leaders;
+use crate::knowledge::{Knowledge, Known, relay, votes_in_meta};
 use crate::meta_group::MetaGroup;
 use crate::status::{Condition, OutageReason, Problem, ShardOutage, Summary};
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// After this long without a summary from the leader of the meta group, a node makes its own.
 const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
@@ -108,10 +110,6 @@ pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Sum
 impl Known {
     pub(crate) fn has_summary_of_leader(&self) -> bool {
         self.summarized.is_some_and(|at| at.elapsed() < self.timing.of(SUMMARY_TIMEOUT))
-    }
-
-    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }
 
     /// Records since when shards have had no leader.

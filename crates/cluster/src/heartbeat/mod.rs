@@ -14,43 +14,22 @@
 //! | `sender.rs` | heartbeat interval; what a node reports |
 //! | `survey.rs` | the part of a heartbeat that needs a visit of all groups |
 //! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
-//! | `last_seen.rs` | the last heartbeat of each node; detects two processes that claim to be one node |
-//! | `relay.rs` | voters pass on the heartbeats that another voter misses |
 //! | `failure_detector.rs` | which nodes answer, which shards have a leader |
+//! | `moved_nodes.rs` | finds the other nodes again if all have moved |
+//! | `service.rs` | the parts of a member that fill heartbeats, or learn from them |
 
 pub(crate) mod failure_detector;
-pub(crate) mod last_seen;
+mod moved_nodes;
 pub(crate) mod receiver;
-pub(crate) mod relay;
 pub(crate) mod sender;
+pub(crate) mod service;
 mod survey;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use aryavarth_topology::{NodeId, ShardId, Topology, keeps_place};
 
-use aryavarth_replication::Timeout;
-use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology, keeps_place};
-use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
-
-use crate::knowledge::Known;
-use crate::peers::messages::{Heartbeat, LeaderReport};
-use crate::placement::redundancy::Redundancy;
-
-/// A node that sent no heartbeat for this long counts as unreachable.
-pub(crate) const FAILURE_TIMEOUT: Timeout = Timeout::from_secs(2);
-
-pub(crate) fn votes_in_meta(known: &Known, node: NodeId) -> bool {
-    let group = known.topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
-    group.is_some_and(|group| group.voters.contains(&node))
-}
-
-/// Hashes of what a node knows. The answer to its heartbeat leaves out what is the same.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Digests {
-    /// Of the terms of all groups, which determine their leaders.
-    leaders: u64,
-    reachability: u64,
-}
+use crate::knowledge::redundancy::Redundancy;
+use crate::knowledge::{Known, is_removed, votes_in_meta};
+use crate::messages::{Digests, Heartbeat, LeaderReport};
 
 impl Digests {
     fn of(known: &Known) -> Digests {
@@ -92,33 +71,7 @@ fn removal_notice(
     Some(format!("node {node} was removed from the cluster: {advice}"))
 }
 
-/// Whether a node was in an earlier topology, and is not in this one.
-pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
-    topology.node(node).is_none() && node < topology.next_node()
-}
-
 /// Whether a removed node may return: no other node could take over its replicas.
 pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
     topology.corruption(node).is_none() && keeps_place(topology, node)
-}
-
-/// The heartbeats of this process.
-pub(crate) struct Heartbeats {
-    /// A random number for this process: two processes may use copies of one directory.
-    pub run: u64,
-    /// The term of the meta group's replica here when it was opened.
-    pub meta_term_at_start: u64,
-    /// Sends a heartbeat at once.
-    pub now: Notify,
-    sent: AtomicU64,
-}
-
-impl Heartbeats {
-    pub(crate) fn new(run: u64, meta_term_at_start: u64) -> Heartbeats {
-        Heartbeats { run, meta_term_at_start, now: Notify::new(), sent: AtomicU64::new(0) }
-    }
-
-    fn next_number(&self) -> u64 {
-        self.sent.fetch_add(1, Ordering::Relaxed) + 1
-    }
 }

@@ -7,13 +7,12 @@ use aryavarth_topology::{NodeId, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::last_seen::Recorded;
-use crate::heartbeat::{
-    Digests, FAILURE_TIMEOUT, failure_detector, leads_a_move, relay, removal_notice, votes_in_meta,
-};
-use crate::knowledge::Known;
-use crate::member::Member;
-use crate::peers::messages::{Heartbeat, News};
+use crate::heartbeat::service::HeartbeatService;
+use crate::heartbeat::{failure_detector, leads_a_move, removal_notice};
+use crate::knowledge::last_seen::Recorded;
+use crate::knowledge::{Known, relay, votes_in_meta};
+use crate::messages::{Digests, Heartbeat, News};
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// After its start, a node learns within this time whether leaders lack entries that it has.
 const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
@@ -22,67 +21,73 @@ const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
 const PAUSE: Timeout = Timeout::from_millis(400);
 
 /// Records a heartbeat, and answers with what this node knows.
-pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartbeat) -> News {
+pub(crate) fn receive_heartbeat(
+    service: &HeartbeatService,
+    from: NodeId,
+    heartbeat: Heartbeat,
+) -> News {
     let (digests, clock) = (heartbeat.digests, heartbeat.clock);
-    let is_served = heartbeat.reaches_meta_leader && !member.meta.is_led_here();
+    let is_served = heartbeat.reaches_meta_leader && !service.meta.is_led_here();
     let epoch = if is_served { u64::MAX } else { heartbeat.epoch };
     let (run, synced) = (heartbeat.run, heartbeat.synced);
-    let may_be_outdated = may_be_outdated(member, heartbeat.meta_term);
+    let may_be_outdated = may_be_outdated(service, heartbeat.meta_term);
     let (overdue, lacks_summary) = (heartbeat.overdue.clone(), heartbeat.lacks_summary);
     let mut synced_before = 0;
     let leaders = heartbeat.led.iter().map(|led| (ShardId(led.shard), led.term, from));
     let leaders: Vec<_> = leaders.collect();
     let (peer, sentinel) = (heartbeat.peer.clone(), heartbeat.sentinel.clone());
-    let mut known = member.known();
+    let mut known = service.knowledge.lock();
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
     // A look at all nodes and shards is too much work for each heartbeat of a large cluster.
-    let is_urgent = from == member.id()
+    let is_urgent = from == service.knowledge.id()
         || heartbeat.leaving
         || !known.is_reachable(from)
         || known.silent_nodes.contains(&from)
         || leaders.iter().any(|(shard, ..)| known.leaderless.contains_key(shard));
     let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat.led);
-    let mut end = removal_notice(&known, member.id(), from, &heartbeat);
+    let mut end = removal_notice(&known, service.knowledge.id(), from, &heartbeat);
     let taken = match end {
         None => known.last_seen.take(
             from,
             heartbeat,
             Instant::now(),
-            member.timing().of(FAILURE_TIMEOUT),
+            service.knowledge.timing().of(FAILURE_TIMEOUT),
         ),
         Some(_) => Recorded::Ignored,
     };
     let is_copied = known.last_seen.is_copied(from);
-    if is_urgent && failure_detector::look(&member.knowledge, &mut known) {
-        member.knowledge.publish(&known);
+    if is_urgent && failure_detector::look(&service.knowledge, &mut known) {
+        service.knowledge.publish(&known);
     }
     drop(known);
     if is_copied {
-        member.rollback.positions().forget_restarts(from);
+        service.rollback.positions().forget_restarts(from);
     }
     match taken {
         Recorded::Newest => {
-            if from != member.id() {
-                member.shared_clock.note_heartbeat(from, clock);
-                let mut log_positions = member.rollback.positions();
+            if from != service.knowledge.id() {
+                service.shared_clock.note_heartbeat(from, clock);
+                let mut log_positions = service.rollback.positions();
                 log_positions.note(from, run, synced);
                 if !may_be_outdated {
                     synced_before = log_positions.before(from, run);
                 }
             }
-            member.knowledge.note_leaders(leaders);
-            member.context.views.sentinels.note(from, sentinel.as_deref());
-            if from != member.id() && noted.is_some_and(|noted| noted.peer.to_string() != peer) {
+            service.knowledge.note_leaders(leaders);
+            service.context.views.sentinels.note(from, sentinel.as_deref());
+            if from != service.knowledge.id()
+                && noted.is_some_and(|noted| noted.peer.to_string() != peer)
+            {
                 // The node has moved. Connect to the new address before the topology has it.
-                member.node.roster().set_address(from, peer);
+                service.node.roster().set_address(from, peer);
             }
-            if is_urgent || (is_awaited && member.meta.is_led_here()) {
-                member.meta.reconcile_now.notify_one();
+            if is_urgent || (is_awaited && service.meta.is_led_here()) {
+                service.meta.reconcile_now.notify_one();
             }
         }
         // After a quick restart, the process is accepted only later, but its log grows already.
-        Recorded::Ignored if end.is_none() && from != member.id() => {
-            member.rollback.positions().note_restart(from, run, synced);
+        Recorded::Ignored if end.is_none() && from != service.knowledge.id() => {
+            service.rollback.positions().note_restart(from, run, synced);
         }
         Recorded::Ignored => {}
         Recorded::Impostor => {
@@ -92,11 +97,12 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
             ));
         }
     }
-    let mut news = News { synced_before, ..news(member, epoch, digests, end) };
-    let known = member.known();
+    let mut news = News { synced_before, ..news(service, epoch, digests, end) };
+    let known = service.knowledge.lock();
     news.led_as_in = known.last_seen.led_as_in(from, run);
     if is_served && !is_urgent && !votes_in_meta(&known, from) {
-        news.pause_ms = u16::try_from(member.timing().of(PAUSE).as_millis()).unwrap_or(u16::MAX);
+        news.pause_ms =
+            u16::try_from(service.knowledge.timing().of(PAUSE).as_millis()).unwrap_or(u16::MAX);
     }
     relay::offer(&known, &overdue, &mut news);
     news.relayed_summary = (lacks_summary && news.summary.is_none()).then(|| known.summary.clone());
@@ -105,15 +111,20 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
 
 /// Whether the cluster has elected leaders without this node, which may still have to find out
 /// that it has writes they lack. Then it must not end a node on which the others rely.
-fn may_be_outdated(member: &Member, meta_term: u64) -> bool {
-    meta_term > member.heartbeats.meta_term_at_start
-        && member.knowledge.since.elapsed() < member.timing().of(CONTRADICTION_TIMEOUT)
+fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
+    meta_term > service.heartbeats.meta_term_at_start
+        && service.knowledge.since.elapsed() < service.knowledge.timing().of(CONTRADICTION_TIMEOUT)
 }
 
 /// What a node lacks that knows the topology of `epoch`, and has these digests.
-fn news(member: &Member, epoch: u64, digests: Option<Digests>, end: Option<String>) -> News {
-    let leads_meta = member.meta.is_led_here();
-    let known = member.known();
+fn news(
+    service: &HeartbeatService,
+    epoch: u64,
+    digests: Option<Digests>,
+    end: Option<String>,
+) -> News {
+    let leads_meta = service.meta.is_led_here();
+    let known = service.knowledge.lock();
     let newer = known.topology.as_ref().filter(|topology| topology.epoch().0 > epoch);
     let own = Digests::of(&known);
     let lacks_leaders = digests.is_none_or(|it| it.leaders != own.leaders);
@@ -128,9 +139,9 @@ fn news(member: &Member, epoch: u64, digests: Option<Digests>, end: Option<Strin
             .take_while(|_| lacks_nodes)
             .map(|(node, reachability)| (node.0, (*reachability).into()))
             .collect(),
-        places: places(member, &known),
-        sentinels: member.context.views.sentinels.report(known.topology.as_deref()),
-        clock: member.shared_clock.reading(),
+        places: places(service, &known),
+        sentinels: service.context.views.sentinels.report(known.topology.as_deref()),
+        clock: service.shared_clock.reading(),
         summary: leads_meta.then(|| known.summary.clone()),
         end,
         ..News::default()
@@ -139,13 +150,13 @@ fn news(member: &Member, epoch: u64, digests: Option<Digests>, end: Option<Strin
 
 /// The addresses of this node and of nodes that moved recently. The topology has them only once
 /// a majority has found each other.
-fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
+fn places(service: &HeartbeatService, known: &Known) -> Vec<(u64, String)> {
     let now = Instant::now();
     let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
     let counts = |node: NodeId, heartbeat: &Heartbeat| {
         let has_moved = || noted(node).as_ref() != Some(&heartbeat.peer);
-        node == member.id()
-            || known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT))
+        node == service.knowledge.id()
+            || known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
                 && has_moved()
     };
     let seen = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
@@ -153,21 +164,26 @@ fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
 }
 
 /// Uses the addresses that `from` reports, except those of nodes that report their own.
-fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
-    let known = member.known();
+fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, String)>) {
+    let known = service.knowledge.lock();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
-        let is_seen =
-            || known.last_seen.is_recent(node, Instant::now(), member.timing().of(FAILURE_TIMEOUT));
-        if node == from || node != member.id() && !is_seen() {
-            member.node.roster().set_address(node, address);
+        let is_seen = || {
+            known.last_seen.is_recent(
+                node,
+                Instant::now(),
+                service.knowledge.timing().of(FAILURE_TIMEOUT),
+            )
+        };
+        if node == from || node != service.knowledge.id() && !is_seen() {
+            service.node.roster().set_address(node, address);
         }
     }
 }
 
 /// Everything this node knows of all nodes.
-pub(crate) fn overview(member: &Member) -> News {
-    let mut news = news(member, 0, None, None);
-    let known = member.known();
+pub(crate) fn overview(service: &HeartbeatService) -> News {
+    let mut news = news(service, 0, None, None);
+    let known = service.knowledge.lock();
     let heartbeats = relay::heartbeats(&known);
     let millis = |since: Instant| since.elapsed().as_millis() as u64;
     let silent_ms = |node: &NodeId| Some((node.0, millis(relay::last_seen_at(&known, *node)?)));
@@ -181,43 +197,43 @@ pub(crate) fn overview(member: &Member) -> News {
 }
 
 /// Applies the answer to a heartbeat.
-pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
-    relay::accept(&mut member.known(), &mut news);
+pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: News) {
+    relay::accept(&mut service.knowledge.lock(), &mut news);
     if let Some(why) = news.end {
-        return member.context.host.shutdown(NodeError::Refused(why));
+        return service.context.host.shutdown(NodeError::Refused(why));
     }
     if let Some(topology) = news.topology {
         match Topology::decode(&topology) {
-            Ok(topology) => member.meta.note_topology(topology),
+            Ok(topology) => service.meta.note_topology(topology),
             Err(error) => tracing::warn!(%error, "topology of another node invalid"),
         }
     }
-    member.rollback.compare_log(news.synced_before);
-    note_places(member, from, news.places);
+    service.rollback.compare_log(news.synced_before);
+    note_places(service, from, news.places);
     let leaders = news.leaders.into_iter();
-    member
+    service
         .knowledge
         .note_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
-    let mut known = member.known();
+    let mut known = service.knowledge.lock();
     if let Some(summary) = news.summary {
         known.summarized = Some(Instant::now());
-        failure_detector::set_summary(&member.knowledge, &mut known, summary);
+        failure_detector::set_summary(&service.knowledge, &mut known, summary);
     }
     if votes_in_meta(&known, from) {
         known.answered = Some(Instant::now());
         // A voter has its own failure detector.
-        if !votes_in_meta(&known, member.id()) {
+        if !votes_in_meta(&known, service.knowledge.id()) {
             if let Some(summary) = news.relayed_summary {
-                failure_detector::set_summary(&member.knowledge, &mut known, summary);
+                failure_detector::set_summary(&service.knowledge, &mut known, summary);
             }
-            member.context.views.sentinels.adopt(&news.sentinels);
+            service.context.views.sentinels.adopt(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
             let node_reachability: BTreeMap<_, _> = node_reachability
                 .map(|(node, reachability)| (NodeId(node), reachability.into()))
                 .collect();
             if !node_reachability.is_empty() && known.node_reachability != node_reachability {
                 known.node_reachability = node_reachability;
-                member.knowledge.publish(&known);
+                service.knowledge.publish(&known);
             }
         }
     }

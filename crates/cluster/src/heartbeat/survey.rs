@@ -8,9 +8,8 @@ use aryavarth_topology::{NodeId, ShardId, Topology};
 use parking_lot::Mutex;
 
 use crate::heartbeat::leads_a_move;
-use crate::heartbeat::sender::report_of;
-use crate::member::Member;
-use crate::peers::messages::{Heartbeat, LeaderReport, News};
+use crate::heartbeat::service::HeartbeatService;
+use crate::messages::{Heartbeat, LeaderReport, News};
 use crate::reserved::{TOPOLOGY, keys_of};
 
 #[derive(Default)]
@@ -25,13 +24,13 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn of(member: &Member, topology: Option<&Topology>) -> Survey {
-        let groups = member.node.groups();
-        let led: Vec<_> = groups.iter().filter_map(|group| report_of(member, group)).collect();
+    pub fn of(service: &HeartbeatService, topology: Option<&Topology>) -> Survey {
+        let groups = service.node.groups();
+        let led: Vec<_> = groups.iter().filter_map(|group| service.reports.of(group)).collect();
         let stopped =
             groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
         // A key that cannot be read still exists.
-        let is_here = |key: &[u8]| member.context.store.contains(key).unwrap_or(true);
+        let is_here = |key: &[u8]| service.context.store.contains(key).unwrap_or(true);
         let own = groups.iter().flat_map(|group| keys_of(group.shard()));
         Survey {
             leads_a_move: leads_a_move(topology, &led),

@@ -19,9 +19,9 @@ use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::knowledge::Knowledge;
 use crate::leadership::failed_transfers::FailedTransfers;
-use crate::peers::client::Peers;
-use crate::peers::messages::{Health, LeaderReport, PeerRequest, PeerResponse};
-use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse};
+use crate::peers::Peers;
+use crate::timeouts::PROMPT_TIMEOUT;
 
 /// A follower that was silent for longer is not asked to lead. The leader sends several Raft
 /// heartbeats in that time.

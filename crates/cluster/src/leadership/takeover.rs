@@ -8,22 +8,25 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use aryavarth_replication::{Group, Node};
+use aryavarth_replication::{Group, Node, Role};
 use aryavarth_topology::ShardId;
 
-use crate::clock::time_marks::{self, Refused, TimeMarks};
+use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::heartbeat::Heartbeats;
 use crate::knowledge::Knowledge;
+use crate::leadership::time_marks::{self, Refused, TimeMarks};
 use crate::leadership::transfer::Transfers;
 use crate::lifetime::Lifetime;
 use crate::meta_group::MetaGroup;
-use crate::peers::requests::PROMPT_TIMEOUT;
-use crate::placement::orders;
-use crate::repair::reports::CorruptionReports;
+use crate::own_heartbeats::Heartbeats;
 use crate::tasks::spawn;
+use crate::timeouts::PROMPT_TIMEOUT;
+
+/// Delay before an incomplete change is continued.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The task that follows the elections of one group.
 pub(crate) struct LeaderWatcher {
@@ -82,7 +85,7 @@ impl LeaderWatcher {
                 // On failure, `TimeMarkKeeper` tries again.
                 let _ = self.clocks.take_over(group, term).await;
                 let (lifetime, group) = (Arc::clone(&self.lifetime), group.clone());
-                spawn(async move { orders::finish_change(&lifetime, &group).await });
+                spawn(async move { finish_change(&lifetime, &group).await });
             }
             if let Some(leader) = leader {
                 self.knowledge.note_leaders([(group.shard(), term, leader)]);
@@ -162,5 +165,17 @@ impl TimeMarkKeeper {
         {
             tracing::warn!(%shard, %to, %error, "leadership not transferred");
         }
+    }
+}
+
+/// Completes a change of voters that was left half done, while this node leads the group. The
+/// reconciler gives no orders to a group whose membership is changing.
+pub(crate) async fn finish_change(lifetime: &Lifetime, group: &Group) {
+    while let Err(error) = group.finish_change().await {
+        tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
+        if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
+            return;
+        }
+        lifetime.rest(RETRY_DELAY).await;
     }
 }

@@ -15,13 +15,13 @@ use aryavarth_replication::{Node, Timeout};
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
-use crate::LocalShards;
-use crate::clock::time_marks::TimeMarks;
+use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::leadership::fitness::{Fitness, Unfit};
+use crate::leadership::time_marks::TimeMarks;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
+use crate::local_shards::LocalShards;
 use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.

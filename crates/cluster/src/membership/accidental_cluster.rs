@@ -11,10 +11,10 @@ use aryavarth::{EntryRef, ScanPosition};
 use aryavarth_replication::{Error, Node, Refusal};
 use tokio::time::Instant;
 
+use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
 use crate::reserved;
 
 /// Most mistakes show within this time after the start.

@@ -19,15 +19,15 @@ use aryavarth_topology::{
 };
 use tokio::time::Instant;
 
+use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::exclusion;
+use crate::knowledge::redundancy::{alone, only_replica};
 use crate::knowledge::{Knowledge, Known};
 use crate::lifetime::Lifetime;
+use crate::messages::{Applicant, ReplacedNode, Welcome};
 use crate::meta_group::MetaGroup;
-use crate::node::NodeContext;
-use crate::peers::messages::{Applicant, ReplacedNode, Welcome};
-use crate::recovery::exclusion;
-use crate::repair::replacement::alone;
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Admits nodes, on the leader of the meta group.
 pub(crate) struct Admission<'m> {
@@ -212,14 +212,6 @@ fn electorates_with(topology: &Topology, node: NodeId) -> impl Iterator<Item = (
     let all =
         topology.groups().flat_map(|(shard, group)| group.electorates().map(move |v| (shard, v)));
     all.filter(move |(_, voters)| voters.contains(&node))
-}
-
-/// Why a node cannot be removed.
-pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
-    format!(
-        "node {node} has the only replica of shard {shard}, so it cannot be rebuilt: restore a backup, or save \
-         what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)"
-    )
 }
 
 #[cfg(test)]

@@ -8,15 +8,16 @@ use aryavarth_topology::{ClusterId, Incarnation, NodeId, Topology, Zone};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::ClusterOptions;
+use crate::Start;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
-use crate::membership::saved_topology;
-use crate::peers::messages::{
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::saved_topology;
+use crate::messages::{
     Applicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, Welcome, decode, encode,
     retry_later,
 };
+use crate::options::ClusterOptions;
 
 /// How long a member may take to admit a node.
 const JOIN_TIMEOUT: Timeout = Timeout::from_secs(10);
@@ -224,4 +225,17 @@ pub(crate) fn write_files(
     identity_file.write(data_dir)?;
     tracing::info!(%cluster, %node, "joined the cluster");
     Ok((identity_file, topology))
+}
+
+/// The peer addresses to ask: all other known nodes, then the operator's addresses, as all of them
+/// may have moved.
+pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
+    let others = known.nodes().filter(|other| other.id != node);
+    let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
+    for contact in start.contacts() {
+        if !asked.contains(contact) {
+            asked.push(contact.clone());
+        }
+    }
+    asked
 }

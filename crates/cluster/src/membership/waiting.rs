@@ -22,10 +22,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::ClusterOptions;
 use crate::error::NodeError;
 use crate::membership::joining::{self, Contacts};
-use crate::peers::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, decode, encode};
+use crate::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, decode, encode};
+use crate::options::ClusterOptions;
 use crate::tasks::spawn;
 
 /// How long a listed node may take to answer, and a rival to withdraw.

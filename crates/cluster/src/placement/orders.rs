@@ -17,89 +17,82 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::lifetime::Lifetime;
-use crate::member::Member;
-use crate::peers::messages::{Action, Order, PeerRequest, PeerResponse};
-use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::leadership::takeover::finish_change;
+use crate::messages::{Action, Order, PeerRequest, PeerResponse};
+use crate::placement::service::PlacementService;
 use crate::shards::splitting;
 use crate::tasks::spawn;
+use crate::timeouts::PROMPT_TIMEOUT;
 
 /// How long the target of a move may take to create its group.
 const PREPARE_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// Delay before the target is asked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay before an incomplete change is continued.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Executes an order, unless it is outdated.
-pub(crate) async fn execute_order(member: &Arc<Member>, order: Order) -> Result<(), NodeError> {
-    let newest = member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
+pub(crate) async fn execute_order(
+    service: &Arc<PlacementService>,
+    order: Order,
+) -> Result<(), NodeError> {
+    let newest = service.knowledge.lock().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
     if order.meta_term < newest {
         return Err(NodeError::Refused("the order is from a deposed leader".into()));
     }
-    let group = member.node.group(order.action.shard())?;
+    let group = service.node.group(order.action.shard())?;
     if !is_current(&group, &order) {
         let why = "the group has changed since the order was made";
         return Err(NodeError::Refused(why.into()));
     }
-    let acting = Acting::begin(member, group.shard())?;
-    let member = Arc::clone(member);
+    let acting = Acting::begin(service, group.shard())?;
+    let service = Arc::clone(service);
     // In a task of its own: if the sender stops waiting, the order must not be left half done.
     let doing = spawn(async move {
         let _acting = acting;
-        act(&member, &group, order).await
+        act(&service, &group, order).await
     });
     doing.await.unwrap_or_else(|error| {
         Err(NodeError::System { operation: "carry out an order", detail: error.to_string() })
     })
 }
 
-async fn act(member: &Arc<Member>, group: &Group, order: Order) -> Result<(), NodeError> {
+async fn act(
+    service: &Arc<PlacementService>,
+    group: &Group,
+    order: Order,
+) -> Result<(), NodeError> {
     match order.action {
         Action::AddLearner { shard, node, address } => {
-            have_prepared(member, NodeId(node), shard, order.epoch).await?;
+            have_prepared(service, NodeId(node), shard, order.epoch).await?;
             Ok(group.add_learner(NodeId(node), &address).await?)
         }
         Action::ChangeVoters { voters, .. } => {
             let voters = voters.into_iter().map(NodeId).collect();
             let changed = group.set_voters(&voters).await;
             // The change may be half done.
-            finish_change(&member.lifetime, group).await;
+            finish_change(&service.lifetime, group).await;
             Ok(changed?)
         }
         Action::Split { into, .. } => {
-            splitting::split_group(member, group, ShardId(into), Term(order.term)).await
+            splitting::split_group(&service.replicas, group, ShardId(into), Term(order.term)).await
         }
         Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
         Action::Transfer { shard, to } => {
-            member.transfers.transfer(ShardId(shard), NodeId(to)).await
+            service.transfers.transfer(ShardId(shard), NodeId(to)).await
         }
-    }
-}
-
-/// Completes a change of voters that was left half done, while this node leads the group. The
-/// reconciler gives no orders to a group whose membership is changing.
-pub(crate) async fn finish_change(lifetime: &Lifetime, group: &Group) {
-    while let Err(error) = group.finish_change().await {
-        tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
-        if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
-            return;
-        }
-        lifetime.rest(RETRY_DELAY).await;
     }
 }
 
 /// Waits until a node has a group for the shard and will keep it. A learner must not drop
 /// entries that may count as a copy later.
 async fn have_prepared(
-    member: &Member,
+    service: &PlacementService,
     node: NodeId,
     shard: u16,
     epoch: u64,
 ) -> Result<(), NodeError> {
-    let deadline = Instant::now() + member.timing().of(PREPARE_TIMEOUT);
+    let deadline = Instant::now() + service.knowledge.timing().of(PREPARE_TIMEOUT);
     loop {
-        let why = match member
+        let why = match service
             .peers
             .ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
             .await
@@ -117,23 +110,31 @@ async fn have_prepared(
 }
 
 /// Whether this node has a group for a shard, and keeps it while the topology names this node.
-pub(crate) async fn prepare(member: &Member, shard: ShardId, epoch: u64) -> PeerResponse {
+pub(crate) async fn prepare(
+    service: &PlacementService,
+    shard: ShardId,
+    epoch: u64,
+) -> PeerResponse {
     // No group is dropped until this has answered. From then on the topology protects it.
-    let Ok(_keeping) =
-        tokio::time::timeout(member.timing().of(PROMPT_TIMEOUT) / 2, member.replica_changes.lock())
-            .await
+    let Ok(_keeping) = tokio::time::timeout(
+        service.knowledge.timing().of(PROMPT_TIMEOUT) / 2,
+        service.replicas.lock_changes(),
+    )
+    .await
     else {
         return PeerResponse::Later("it is busy with other groups".into());
     };
-    let Some(topology) = member.topology().filter(|topology| topology.epoch().0 >= epoch) else {
-        member.heartbeats.now.notify_one();
+    let Some(topology) =
+        service.knowledge.topology().filter(|topology| topology.epoch().0 >= epoch)
+    else {
+        service.heartbeats.now.notify_one();
         return PeerResponse::Later("the node does not have this topology yet".into());
     };
     let group = topology.replicas(shard);
-    if !group.is_some_and(|group| group.holders().any(|holder| holder == member.id())) {
+    if !group.is_some_and(|group| group.holders().any(|holder| holder == service.knowledge.id())) {
         return PeerResponse::Refused("the topology does not name this node".into());
     }
-    match member.context.shards.of(shard).group() {
+    match service.context.shards.of(shard).group() {
         Some(_) => PeerResponse::Done,
         None => PeerResponse::Later("the group is being created".into()),
     }
@@ -141,15 +142,15 @@ pub(crate) async fn prepare(member: &Member, shard: ShardId, epoch: u64) -> Peer
 
 /// An order in progress, the only one of its shard.
 struct Acting {
-    member: Arc<Member>,
+    service: Arc<PlacementService>,
     shard: ShardId,
 }
 
 impl Acting {
-    fn begin(member: &Arc<Member>, shard: ShardId) -> Result<Acting, NodeError> {
-        let mut acting = member.acting.lock();
+    fn begin(service: &Arc<PlacementService>, shard: ShardId) -> Result<Acting, NodeError> {
+        let mut acting = service.acting.lock();
         match acting.insert(shard) {
-            true => Ok(Acting { member: Arc::clone(member), shard }),
+            true => Ok(Acting { service: Arc::clone(service), shard }),
             false => Err(NodeError::Refused("another order is being carried out".into())),
         }
     }
@@ -157,7 +158,7 @@ impl Acting {
 
 impl Drop for Acting {
     fn drop(&mut self) {
-        self.member.acting.lock().remove(&self.shard);
+        self.service.acting.lock().remove(&self.shard);
     }
 }
 

@@ -29,15 +29,16 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::{FAILURE_TIMEOUT, failure_detector, may_return, relay};
+use crate::heartbeat::{failure_detector, may_return};
+use crate::knowledge::relay;
 use crate::leadership::fitness::fit_by_report;
-use crate::member::Member;
-use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
-use crate::peers::requests::{MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
+use crate::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
 use crate::placement::orders;
+use crate::placement::service::PlacementService;
 use crate::placement::usage_watch::UsageWatch;
 use crate::planted;
 use crate::tasks::spawn;
+use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
 
 /// Interval between two looks, if nothing wakes the reconciler.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -92,31 +93,31 @@ enum Look {
 
 /// The task that takes placement steps while this node leads the meta group.
 pub(crate) struct Reconciler {
-    member: Arc<Member>,
+    service: Arc<PlacementService>,
     leadership: Option<MetaLeadership>,
 }
 
 impl Reconciler {
-    pub(crate) fn new(member: &Arc<Member>) -> Reconciler {
-        Reconciler { member: Arc::clone(member), leadership: None }
+    pub(crate) fn new(service: &Arc<PlacementService>) -> Reconciler {
+        Reconciler { service: Arc::clone(service), leadership: None }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             tokio::select! {
                 biased;
-                () = self.member.meta.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
+                () = self.service.meta.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
                 () = tokio::time::sleep(INTERVAL) => {}
             }
             {
-                let mut known = self.member.known();
-                if failure_detector::look(&self.member.knowledge, &mut known) {
-                    self.member.knowledge.publish(&known);
+                let mut known = self.service.knowledge.lock();
+                if failure_detector::look(&self.service.knowledge, &mut known) {
+                    self.service.knowledge.publish(&known);
                 }
             }
-            let lease = self.member.context.shards.of(META_GROUP).lease();
+            let lease = self.service.context.shards.of(META_GROUP).lease();
             let Some(term) =
-                lease.map(|lease| lease.term.0).filter(|_| !self.member.lifetime.is_leaving())
+                lease.map(|lease| lease.term.0).filter(|_| !self.service.lifetime.is_leaving())
             else {
                 self.leadership = None;
                 continue;
@@ -135,7 +136,7 @@ impl Reconciler {
                 }),
             };
             for _ in 0..STEPS {
-                match leadership.look(&self.member).await {
+                match leadership.look(&self.service).await {
                     Ok(Look::Again) => {}
                     Ok(Look::Nothing) => break,
                     Err(error) => {
@@ -150,19 +151,19 @@ impl Reconciler {
 
 /// Orders the leader of a shard to do something.
 pub(crate) async fn send_order(
-    member: &Arc<Member>,
+    service: &Arc<PlacementService>,
     leader: NodeId,
     term: u64,
     config: Option<u64>,
     action: Action,
 ) -> Result<(), NodeError> {
-    let lease = member.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
-    let epoch = *member.knowledge.epoch.borrow();
+    let lease = service.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
+    let epoch = *service.knowledge.epoch.borrow();
     let order = Order { meta_term: lease.term.0, epoch, term, config, action };
-    if leader == member.id() {
-        return orders::execute_order(member, order).await;
+    if leader == service.knowledge.id() {
+        return orders::execute_order(service, order).await;
     }
-    match member.peers.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
+    match service.peers.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
         PeerResponse::Done => Ok(()),
         other => Err(other.refusal()),
     }
@@ -170,13 +171,20 @@ pub(crate) async fn send_order(
 
 /// Asks for the state of a shard after a step, so that the next step is not decided by old
 /// reports.
-async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(), NodeError> {
+async fn look_again(
+    service: &PlacementService,
+    shard: ShardId,
+    before: NodeId,
+) -> Result<(), NodeError> {
     for _ in 0..20 {
-        let leader = member.leader_of(shard).unwrap_or(before);
-        let led = match leader == member.id() {
-            true => member.led(shard).ok(),
+        let leader = service.knowledge.leader_of(shard).unwrap_or(before);
+        let led = match leader == service.knowledge.id() {
+            true => service.reports.of_shard(shard).ok(),
             false => {
-                match member.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await
+                match service
+                    .peers
+                    .ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
+                    .await
                 {
                     Ok(PeerResponse::Members(led)) => Some(*led),
                     _ => None,
@@ -184,8 +192,8 @@ async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(
             }
         };
         if let Some(led) = led {
-            member.knowledge.note_leaders([(shard, led.term, leader)]);
-            let mut known = member.known();
+            service.knowledge.note_leaders([(shard, led.term, leader)]);
+            let mut known = service.knowledge.lock();
             known.last_seen.forget_group(shard.0);
             known.last_seen.amend(leader, led);
             return Ok(());
@@ -193,16 +201,16 @@ async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(
         tokio::time::sleep(INTERVAL / 4).await;
     }
     // Reports from before the step are outdated.
-    member.known().last_seen.forget_group(shard.0);
+    service.knowledge.lock().last_seen.forget_group(shard.0);
     Err(NodeError::Later("no leader reported the shard after the step".to_owned()))
 }
 
 /// The change of the topology for a node with a new address or zone.
-fn moved(member: &Member, topology: &Topology) -> Option<Change> {
-    let (known, now) = (member.known(), Instant::now());
+fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
+    let (known, now) = (service.knowledge.lock(), Instant::now());
     let is_seen = |node: NodeId| {
-        node == member.id()
-            || known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT))
+        node == service.knowledge.id()
+            || known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
     };
     known.last_seen.heartbeats().filter(|(id, _)| is_seen(*id)).find_map(|(id, heartbeat)| {
         let node = topology.node(id)?;
@@ -232,33 +240,33 @@ impl MetaLeadership {
         self.away.lock()
     }
 
-    async fn look(&mut self, member: &Arc<Member>) -> Result<Look, NodeError> {
+    async fn look(&mut self, service: &Arc<PlacementService>) -> Result<Look, NodeError> {
         let now = Instant::now();
         self.away().retain(|_, until| until.is_none_or(|until| until > now));
-        let Some(topology) = member.topology() else { return Ok(Look::Nothing) };
-        let inputs = self.inputs(member, &topology);
-        let policy = member.context.host.policy();
+        let Some(topology) = service.knowledge.topology() else { return Ok(Look::Nothing) };
+        let inputs = self.inputs(service, &topology);
+        let policy = service.context.host.policy();
         let pause = (PAUSE_PER_GROUP * topology.groups().len() as u32).min(policy.sample_interval);
         self.settled.take_if(|(seen, at)| *seen != inputs || now >= *at + pause);
         if self.settled.is_some() {
             return Ok(Look::Nothing);
         }
-        self.note_elections(&member.known().leaders, now);
-        if let Some(change) = moved(member, &topology) {
-            member.meta.log(&change).await?;
+        self.note_elections(&service.knowledge.lock().leaders, now);
+        if let Some(change) = moved(service, &topology) {
+            service.meta.log(&change).await?;
             return Ok(Look::Again);
         }
-        let (mut observed, seen) = self.observe(member, &topology);
+        let (mut observed, seen) = self.observe(service, &topology);
         let usages =
             seen.iter().filter_map(|(shard, (_, led))| Some((*shard, led.usage?))).collect();
         let changes = self.usage.changes(&topology, &usages, &policy);
         for change in &changes {
             // A refused change must not hold up repairs.
-            if let Err(error) = member.meta.log(change).await {
+            if let Err(error) = service.meta.log(change).await {
                 tracing::debug!(%error, "weights or zone for leaders not logged");
             }
         }
-        if *member.knowledge.epoch.borrow() > topology.epoch().0 {
+        if *service.knowledge.epoch.borrow() > topology.epoch().0 {
             return Ok(Look::Again);
         }
         observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
@@ -267,9 +275,9 @@ impl MetaLeadership {
             return Ok(Look::Nothing);
         };
         match step {
-            Step::Log(change) => member.meta.log(&change).await?,
+            Step::Log(change) => service.meta.log(&change).await?,
             Step::TransferLeader { shard, to }
-                if !self.may_transfer_leadership(member, &topology, shard, to) =>
+                if !self.may_transfer_leadership(service, &topology, shard, to) =>
             {
                 return Ok(Look::Nothing);
             }
@@ -277,15 +285,15 @@ impl MetaLeadership {
                 if let Step::TransferLeader { shard, to } = step {
                     self.ordered.insert(shard, to);
                 }
-                self.give_order(member, &topology, step, &seen)?;
+                self.give_order(service, &topology, step, &seen)?;
             }
         }
         Ok(Look::Again)
     }
 
-    fn inputs(&self, member: &Member, topology: &Topology) -> Inputs {
+    fn inputs(&self, service: &PlacementService, topology: &Topology) -> Inputs {
         let away = self.away().len();
-        let known = member.known();
+        let known = service.knowledge.lock();
         let (revision, silent_nodes) = (known.last_seen.revision(), known.silent_nodes.clone());
         Inputs { epoch: topology.epoch().0, revision, silent_nodes, away }
     }
@@ -305,26 +313,32 @@ impl MetaLeadership {
     /// target has been back for a while.
     fn may_transfer_leadership(
         &self,
-        member: &Member,
+        service: &PlacementService,
         topology: &Topology,
         shard: ShardId,
         to: NodeId,
     ) -> bool {
         let moving = topology.replicas(shard).is_some_and(|group| group.running.is_some());
-        let back =
-            member.known().last_seen.times(to).is_some_and(|(_, since)| since.elapsed() >= CALM)
-                || to == member.id();
+        let back = service
+            .knowledge
+            .lock()
+            .last_seen
+            .times(to)
+            .is_some_and(|(_, since)| since.elapsed() >= CALM)
+            || to == service.knowledge.id();
         let idle = self.away().values().all(Option::is_some);
         moving
-            || (back && idle && self.elected.elapsed() >= member.timing().of(CALM_AFTER_ELECTION))
+            || (back
+                && idle
+                && self.elected.elapsed() >= service.knowledge.timing().of(CALM_AFTER_ELECTION))
     }
 
     /// The state of all nodes and groups, without the shards to leave alone.
-    fn observe(&self, member: &Member, topology: &Topology) -> (Observed, Seen) {
-        let mut known = member.known();
+    fn observe(&self, service: &PlacementService, topology: &Topology) -> (Observed, Seen) {
+        let mut known = service.knowledge.lock();
         let now = Instant::now();
         known.find_stalled_copies(topology, now);
-        let lost_after = member.context.host.policy().lost_after;
+        let lost_after = service.context.host.policy().lost_after;
         let stalled = known.stalled_copies.excluded(now);
         let mut observed = Observed { stalled, ..Observed::default() };
         for node in topology.nodes() {
@@ -336,9 +350,9 @@ impl MetaLeadership {
             let reachability = match known.last_seen.reachability(
                 node.id,
                 now,
-                member.timing().of(FAILURE_TIMEOUT),
+                service.knowledge.timing().of(FAILURE_TIMEOUT),
             ) {
-                _ if node.id == member.id() => Reachability::Reachable,
+                _ if node.id == service.knowledge.id() => Reachability::Reachable,
                 reachability => reachability,
             };
             let is_gone = node.state == NodeState::Gone;
@@ -354,7 +368,8 @@ impl MetaLeadership {
             if heartbeat.leaving && observed.reachability(node) == Reachability::Reachable {
                 observed.nodes.insert(node, Reachability::Unreachable);
             }
-            if !known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT)) {
+            if !known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
+            {
                 continue;
             }
             for led in &heartbeat.led {
@@ -401,7 +416,7 @@ impl MetaLeadership {
     /// Sends an order without waiting for it.
     fn give_order(
         &self,
-        member: &Arc<Member>,
+        service: &Arc<PlacementService>,
         topology: &Topology,
         step: Step,
         seen: &Seen,
@@ -425,11 +440,11 @@ impl MetaLeadership {
             }
         }
         self.away().insert(shard, None);
-        let (member, away) = (Arc::clone(member), Arc::clone(&self.away));
+        let (service, away) = (Arc::clone(service), Arc::clone(&self.away));
         spawn(async move {
             let done = async {
-                send_order(&member, leader, led.term, led.config, action).await?;
-                look_again(&member, shard, leader).await
+                send_order(&service, leader, led.term, led.config, action).await?;
+                look_again(&service, shard, leader).await
             };
             let outcome = done.await;
             let mut away = away.lock();
@@ -441,7 +456,7 @@ impl MetaLeadership {
                 }
             };
             drop(away);
-            member.meta.reconcile_now.notify_one();
+            service.meta.reconcile_now.notify_one();
         });
         Ok(())
     }

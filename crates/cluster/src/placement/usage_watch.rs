@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use aryavarth_topology::{Change, Quantity, ShardId, Topology, UsageHistory, Usages};
 use tokio::time::Instant;
 
-use crate::Policy;
+use crate::options::Policy;
 
 #[derive(Default)]
 pub(super) struct UsageWatch {

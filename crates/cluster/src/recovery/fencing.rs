@@ -17,26 +17,17 @@ use aryavarth_replication::{Error, Timeout};
 use aryavarth_topology::{MAX_VOTERS, NodeSet, NodeState, Topology};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 
-use super::{SILENCE, exclusion};
 use crate::error::NodeError;
-use crate::heartbeat::votes_in_meta;
-use crate::member::Member;
+use crate::exclusion;
+use crate::knowledge::votes_in_meta;
 use crate::membership::joining;
-use crate::peers::messages::{AdminRequest, PeerRequest, PeerResponse, decode, encode};
+use crate::messages::recovery::Notice;
+use crate::messages::{AdminRequest, PeerRequest, PeerResponse, decode, encode};
+use crate::recovery::service::{RecoveryService, SILENCE};
 
 /// Interval between two notices to an address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
-
-/// Says that a cluster was recovered.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Notice {
-    cluster: u64,
-    excluded: BTreeSet<u64>,
-    /// The addresses of lost nodes that the sender knows.
-    addresses: BTreeSet<String>,
-}
 
 impl Notice {
     /// Whether it ends a node whose topology excludes `own`.
@@ -60,9 +51,12 @@ fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
     members.map(|node| node.peer.to_string()).collect()
 }
 
-pub(crate) async fn answer(member: &Member, notice: &Notice) -> Result<PeerResponse, NodeError> {
-    let topology = member.topology().ok_or(NodeError::NoCluster)?;
-    let id = member.id();
+pub(crate) async fn answer(
+    service: &RecoveryService,
+    notice: &Notice,
+) -> Result<PeerResponse, NodeError> {
+    let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
+    let id = service.knowledge.id();
     if notice.cluster != topology.cluster().0 || !notice.ends(id.0, &ids(&exclusion::of(&topology)))
     {
         return Ok(PeerResponse::Done);
@@ -71,13 +65,13 @@ pub(crate) async fn answer(member: &Member, notice: &Notice) -> Result<PeerRespo
     if !unknown.is_empty() {
         return Ok(PeerResponse::Addresses(unknown));
     }
-    exclusion::end_this_node(member).await;
+    service.end_this_node().await;
     Ok(PeerResponse::Done)
 }
 
 /// The task that sends the notices.
 pub(crate) struct Fencer {
-    member: Arc<Member>,
+    service: Arc<RecoveryService>,
     /// Those of the topology, and those that lost nodes have named.
     addresses: BTreeSet<String>,
     /// The peer addresses that the operator gave. A name among them finds a lost node that has moved.
@@ -85,15 +79,15 @@ pub(crate) struct Fencer {
 }
 
 impl Fencer {
-    pub(crate) fn new(member: &Arc<Member>, contacts: &[String]) -> Fencer {
+    pub(crate) fn new(service: &Arc<RecoveryService>, contacts: &[String]) -> Fencer {
         let contacts = contacts.iter().cloned().collect();
-        Fencer { member: Arc::clone(member), addresses: BTreeSet::new(), contacts }
+        Fencer { service: Arc::clone(service), addresses: BTreeSet::new(), contacts }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.lifetime.is_stopping() {
-            self.member.lifetime.rest(self.member.timing().of(INTERVAL)).await;
-            let Some(topology) = self.member.topology() else { continue };
+        while !self.service.lifetime.is_stopping() {
+            self.service.lifetime.rest(self.service.knowledge.timing().of(INTERVAL)).await;
+            let Some(topology) = self.service.knowledge.topology() else { continue };
             let logged = exclusion::addresses(&topology);
             if logged.is_empty() || !self.is_sender(&topology) {
                 continue;
@@ -112,7 +106,7 @@ impl Fencer {
     /// A recovered meta group has one voter, which may fail while other survivors serve.
     fn is_sender(&self, topology: &Topology) -> bool {
         topology.nodes_in(NodeState::Active).len() <= MAX_VOTERS
-            || votes_in_meta(&self.member.known(), self.member.id())
+            || votes_in_meta(&self.service.knowledge.lock(), self.service.knowledge.id())
     }
 
     /// Returns the addresses that lost nodes have named.
@@ -129,7 +123,7 @@ impl Fencer {
             self.contacts.push_back(contact);
         }
         let targets = &targets - &addresses_of_members(topology);
-        let timeout = self.member.timing().of(SILENCE);
+        let timeout = self.service.knowledge.timing().of(SILENCE);
         let sent =
             targets.iter().map(|to| tokio::time::timeout(timeout, self.send(to, notice.clone())));
         let answers = join_all(sent).await;
@@ -149,17 +143,17 @@ impl Fencer {
         let old = topology.settings().get(&name).cloned();
         let new = Some(Vec::from_iter(self.addresses.clone()).join(" "));
         let request = PeerRequest::Admin(AdminRequest::SetSetting { name, old, new });
-        let timeout = self.member.timing().of(INTERVAL);
-        let _ = tokio::time::timeout(timeout, self.member.ask_meta(request)).await;
+        let timeout = self.service.knowledge.timing().of(INTERVAL);
+        let _ = tokio::time::timeout(timeout, self.service.meta_client.ask(request)).await;
     }
 
     /// Sends as a process without an id, because no connection of a node reaches an excluded one.
     async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
-        let options = &self.member.context.options;
-        let incarnation = self.member.identity.incarnation;
+        let options = &self.service.context.options;
+        let incarnation = self.service.identity.incarnation;
         #[cfg(feature = "simulated-cluster")]
         if let Some(simulated) = &options.simulated {
-            let from = self.member.id();
+            let from = self.service.knowledge.id();
             return simulated
                 .network
                 .send_join_request_from(from, incarnation, address, notice)

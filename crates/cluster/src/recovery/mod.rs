@@ -10,9 +10,9 @@
 //! |---|---|
 //! | `plan.rs` | which groups are recovered, from what, and what they may lose |
 //! | `survivor.rs` | what each node reports and does |
-//! | `exclusion.rs` | keeps the lost nodes out |
 //! | `fencing.rs` | ends lost nodes that were only cut off |
 //! | `readmission.rs` | makes removed nodes members again, with their copies |
+//! | `service.rs` | the parts of a member that take part in a recovery |
 //!
 //! # Invariants
 //! - No group is changed before all survivors have durably excluded the lost nodes.
@@ -20,11 +20,11 @@
 //!   command finds what is left to do.
 //! - A shard is emptied, or continues from an inconsistent replica, only if the confirmed plan says so.
 
-pub(crate) mod exclusion;
 pub(crate) mod fencing;
 mod plan;
 mod readmission;
-mod survivor;
+pub(crate) mod service;
+pub(crate) mod survivor;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,15 +35,12 @@ use aryavarth_topology::{META_GROUP, NodeId, Topology};
 use futures_util::future::{join_all, try_join_all};
 
 use self::plan::{Plan, Survivors};
-use self::readmission::NodeRecord;
-pub(crate) use self::survivor::{Request, Survivor, answer};
-use crate::ClusterNode;
 use crate::error::NodeError;
-use crate::member::Member;
-use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::exclusion;
+use crate::messages::recovery::{NodeRecord, Request};
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::recovery::service::{RecoveryService, SILENCE};
 
-/// A node that does not answer for this long counts as lost.
-const SILENCE: Timeout = Timeout::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a survivor may take for a step.
 const STEP_TIMEOUT: Timeout = Timeout::from_secs(120);
@@ -63,13 +60,11 @@ pub struct Recovery {
 }
 
 /// Plans a recovery, and executes it if `code` is that of the plan.
-///
-/// # Errors
-/// [`NodeError::Refused`] if all groups have a majority, if a survivor reaches a lost node, or if the
-/// code is that of another plan. Nothing has changed then. Other errors say how to continue.
-pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery, NodeError> {
-    let member = node.member_or_advice()?;
-    let (topology, survivors) = find_survivors(member).await?;
+pub(crate) async fn recover(
+    service: &Arc<RecoveryService>,
+    code: Option<&str>,
+) -> Result<Recovery, NodeError> {
+    let (topology, survivors) = find_survivors(service).await?;
     let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
     let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
     let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
@@ -82,7 +77,7 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
                    `aryavarth cluster remove NODE --lost`";
         return Err(NodeError::Refused(why.to_owned()));
     }
-    ask_all(member, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
+    ask_all(service, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
     let lines = lost_nodes().map(|node| {
         format!("node {} ({}): does not answer; removed for good", node.id, node.client)
     });
@@ -105,7 +100,7 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
         return Err(NodeError::Refused(why.to_owned()));
     }
     recovery.lines.iter().for_each(|line| tracing::warn!("recovery: {line}"));
-    execute(member, &topology, &nodes, lost, &readmitted, &plan).await.map_err(|error| {
+    execute(service, &topology, &nodes, lost, &readmitted, &plan).await.map_err(|error| {
         NodeError::Refused(format!(
             "the recovery is not finished ({error}). Once all survivors run, repeat the command without a code"
         ))
@@ -114,13 +109,16 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
 }
 
 /// Asks all nodes of the newest topology that any of them knows, and the removed nodes that run.
-async fn find_survivors(member: &Arc<Member>) -> Result<(Arc<Topology>, Survivors), NodeError> {
+async fn find_survivors(
+    service: &Arc<RecoveryService>,
+) -> Result<(Arc<Topology>, Survivors), NodeError> {
     let (mut asked, mut survivors) = (BTreeSet::new(), Survivors::new());
     loop {
-        let topology = member.topology().ok_or(NodeError::NoCluster)?;
-        let mut new: Vec<NodeId> = topology.nodes().map(|it| it.id).chain([member.id()]).collect();
+        let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        let mut new: Vec<NodeId> =
+            topology.nodes().map(|it| it.id).chain([service.knowledge.id()]).collect();
         for (node, address) in survivors.values().flat_map(|survivor| &survivor.removed) {
-            member.node.roster().set_address(NodeId(*node), address.clone());
+            service.node.roster().set_address(NodeId(*node), address.clone());
             new.push(NodeId(*node));
         }
         new.retain(|id| asked.insert(*id));
@@ -131,36 +129,39 @@ async fn find_survivors(member: &Arc<Member>) -> Result<(Arc<Topology>, Survivor
             survivors.retain(|node, _| !excluded.contains(node));
             return Ok((topology, survivors));
         }
-        let answering = join_all(new.into_iter().map(|node| if_answering(member, node))).await;
-        survivors.extend(reports(member, &answering.into_iter().flatten().collect()).await?);
+        let answering = join_all(new.into_iter().map(|node| if_answering(service, node))).await;
+        survivors.extend(reports(service, &answering.into_iter().flatten().collect()).await?);
     }
 }
 
-async fn if_answering(member: &Member, node: NodeId) -> Option<u64> {
+async fn if_answering(service: &RecoveryService, node: NodeId) -> Option<u64> {
     let answered = async {
-        while node != member.id()
-            && member.peers.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
+        while node != service.knowledge.id()
+            && service.peers.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
         {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         node.0
     };
-    tokio::time::timeout(member.timing().of(SILENCE), answered).await.ok()
+    tokio::time::timeout(service.knowledge.timing().of(SILENCE), answered).await.ok()
 }
 
-async fn reports(member: &Arc<Member>, nodes: &BTreeSet<u64>) -> Result<Survivors, NodeError> {
-    let answers = ask_all(member, nodes, &PeerRequest::Recovery(Request::Report)).await?;
+async fn reports(
+    service: &Arc<RecoveryService>,
+    nodes: &BTreeSet<u64>,
+) -> Result<Survivors, NodeError> {
+    let answers = ask_all(service, nodes, &PeerRequest::Recovery(Request::Report)).await?;
     let mut survivors = Survivors::new();
     for (node, answer) in nodes.iter().zip(answers) {
         let PeerResponse::Survivor(survivor) = answer else { return Err(answer.refusal()) };
-        member.meta.note_topology(Topology::decode(&survivor.topology)?);
+        service.meta.note_topology(Topology::decode(&survivor.topology)?);
         survivors.insert(*node, *survivor);
     }
     Ok(survivors)
 }
 
 async fn execute(
-    member: &Arc<Member>,
+    service: &Arc<RecoveryService>,
     topology: &Topology,
     nodes: &BTreeSet<u64>,
     mut lost: BTreeSet<u64>,
@@ -172,16 +173,16 @@ async fn execute(
         let next = exclusion::next_node(topology).0;
         lost.extend(next..next.saturating_add(UNKNOWN_NODES));
     }
-    ask_all(member, nodes, &PeerRequest::Recovery(Request::Exclude(lost.clone()))).await?;
+    ask_all(service, nodes, &PeerRequest::Recovery(Request::Exclude(lost.clone()))).await?;
     if has_meta_group {
         let request = Request::RemoveExcluded(readmitted.to_vec());
-        accepted(member.ask_meta(PeerRequest::Recovery(request)).await)?;
+        accepted(service.meta_client.ask(PeerRequest::Recovery(request)).await)?;
     }
     let mut recovered = BTreeSet::new();
     for _ in 0..MAX_ROUNDS {
         // Only reports from after the exclusion are final.
-        let survivors = reports(member, nodes).await?;
-        let topology = member.topology().ok_or(NodeError::NoCluster)?;
+        let survivors = reports(service, nodes).await?;
+        let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let mut plan = Plan::new(topology.shards(), survivors)?;
         // Groups with a leader may move to nodes that have joined meanwhile, and were not asked.
         plan.groups.retain(|shard, _| !confirmed.is_intact(*shard) && !recovered.contains(shard));
@@ -194,32 +195,34 @@ async fn execute(
         {
             break;
         }
-        ask_all(member, nodes, &PeerRequest::Adopt(topology.encode())).await?;
+        ask_all(service, nodes, &PeerRequest::Adopt(topology.encode())).await?;
         for (node, order) in plan.orders() {
             recovered.insert(order.shard);
             let request = Request::Force(order, readmitted.to_vec());
-            ask(member, node, &PeerRequest::Recovery(request)).await?;
+            ask(service, node, &PeerRequest::Recovery(request)).await?;
         }
     }
     Err(NodeError::Refused("the plan has changed".to_owned()))
 }
 
 async fn ask_all(
-    member: &Arc<Member>,
+    service: &Arc<RecoveryService>,
     nodes: &BTreeSet<u64>,
     request: &PeerRequest,
 ) -> Result<Vec<PeerResponse>, NodeError> {
-    try_join_all(nodes.iter().map(|node| ask(member, *node, request))).await
+    try_join_all(nodes.iter().map(|node| ask(service, *node, request))).await
 }
 
 async fn ask(
-    member: &Arc<Member>,
+    service: &Arc<RecoveryService>,
     node: u64,
     request: &PeerRequest,
 ) -> Result<PeerResponse, NodeError> {
     accepted(match NodeId(node) {
-        node if node == member.id() => Box::pin(member.answer(node, request.clone())).await,
-        node => member.peers.ask(node, request, STEP_TIMEOUT).await?,
+        node if node == service.knowledge.id() => {
+            service.meta_client.ask_self(request.clone()).await
+        }
+        node => service.peers.ask(node, request, STEP_TIMEOUT).await?,
     })
 }
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding, Topology};
 
-use super::survivor::{Force, Replica, Survivor};
 use crate::error::NodeError;
+use crate::messages::recovery::{Force, Replica, Survivor};
 
 /// By node.
 pub(super) type Survivors = BTreeMap<u64, Survivor>;
@@ -223,7 +223,7 @@ mod tests {
     use aryavarth_topology::ShardCount;
 
     use super::*;
-    use crate::recovery::survivor::Entry;
+    use crate::messages::recovery::Entry;
 
     /// The order for shard 1, of which nodes 1, 2 … have replicas with these last entries.
     fn order(voter_sets: &[&[u64]], ends: &[Option<Entry>]) -> Option<(u64, Force)> {

@@ -5,29 +5,20 @@
 use std::collections::BTreeMap;
 
 use aryavarth_topology::{Change, Incarnation, NewNode, NodeId, NodeState, Topology, Zone};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::{FAILURE_TIMEOUT, is_removed};
-use crate::member::Member;
-
-/// What the topology has forgotten of a removed node.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub struct NodeRecord {
-    id: u64,
-    incarnation: u64,
-    client: String,
-    peer: String,
-    zone: Option<String>,
-}
+use crate::knowledge::is_removed;
+use crate::messages::recovery::NodeRecord;
+use crate::recovery::service::RecoveryService;
+use crate::timeouts::FAILURE_TIMEOUT;
 
 impl NodeRecord {
-    pub(super) fn of(member: &Member) -> NodeRecord {
-        let options = &member.context.options;
+    pub(super) fn of(service: &RecoveryService) -> NodeRecord {
+        let options = &service.context.options;
         NodeRecord {
-            id: member.id().0,
-            incarnation: member.identity.incarnation.0,
+            id: service.knowledge.id().0,
+            incarnation: service.identity.incarnation.0,
             client: options.client.to_string(),
             peer: options.peer.to_string(),
             zone: options.zone.as_ref().map(Zone::to_string),
@@ -62,9 +53,12 @@ pub(super) fn changes(nodes: &[NodeRecord]) -> Result<Vec<Change>, NodeError> {
 }
 
 /// The peer addresses of the removed nodes that send heartbeats to this one.
-pub(super) fn running_nodes(member: &Member, topology: &Topology) -> BTreeMap<u64, String> {
-    let known = member.known();
-    let timeout = member.timing().of(FAILURE_TIMEOUT);
+pub(super) fn running_nodes(
+    service: &RecoveryService,
+    topology: &Topology,
+) -> BTreeMap<u64, String> {
+    let known = service.knowledge.lock();
+    let timeout = service.knowledge.timing().of(FAILURE_TIMEOUT);
     let running = known.last_seen.heartbeats().filter(|(node, _)| {
         is_removed(topology, *node) && known.last_seen.is_running(*node, Instant::now(), timeout)
     });

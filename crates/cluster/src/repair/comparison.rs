@@ -19,14 +19,15 @@ use aryavarth_replication::Group;
 use aryavarth_topology::{META_GROUP, ShardId};
 use tokio::time::Instant;
 
-use super::differences::{self, Difference};
+use super::differences;
 use super::digest::{Part, differing_buckets, differing_keys};
 use super::messages::{Request, later, leader_of};
 use super::rewrite::{self, Outcome, voters};
 use super::sessions::Pass;
 use super::survey::Survey;
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::messages::Difference;
+use crate::repair::service::RepairService;
 use crate::tasks::{blocking, spawn};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ const PART_BYTES: u64 = 256 << 20;
 
 /// The task that compares replicas, one shard at a time.
 pub(crate) struct Comparer {
-    member: Arc<Member>,
+    service: Arc<RepairService>,
     period: Option<Duration>,
     /// Up to where each shard is compared. A period has [`Part::WHOLE`] turns.
     turns: BTreeMap<ShardId, u64>,
@@ -50,9 +51,9 @@ pub(crate) struct Comparer {
 }
 
 impl Comparer {
-    pub(crate) fn new(member: &Arc<Member>) -> Comparer {
+    pub(crate) fn new(service: &Arc<RepairService>) -> Comparer {
         Comparer {
-            member: Arc::clone(member),
+            service: Arc::clone(service),
             period: None,
             turns: BTreeMap::new(),
             delayed: BTreeMap::new(),
@@ -60,46 +61,47 @@ impl Comparer {
     }
 
     pub(crate) async fn run(mut self) {
-        let member = Arc::clone(&self.member);
-        for shard in member.differences.all().into_keys() {
-            spawn(differences::hand_over_while_odd(Arc::clone(&member), ShardId(shard)));
+        let service = Arc::clone(&self.service);
+        for shard in service.differences.all().into_keys() {
+            spawn(differences::hand_over_while_odd(Arc::clone(&service), ShardId(shard)));
         }
-        while !member.lifetime.is_stopping() {
-            let period = member.context.host.policy().scrub_period.map(|it| it.max(MIN_PERIOD));
+        while !service.lifetime.is_stopping() {
+            let period = service.context.host.policy().scrub_period.map(|it| it.max(MIN_PERIOD));
             if std::mem::replace(&mut self.period, period) != period {
                 self.turns.clear();
                 self.delayed.clear();
             }
             self.delayed.retain(|shard, (until, then)| {
-                *until > Instant::now() && member.differences.of(*shard) == *then
+                *until > Instant::now() && service.differences.of(*shard) == *then
             });
-            for shard in member.differences.all().into_keys().map(ShardId) {
-                if member.context.store.existing_replica(shard).is_none() {
-                    differences::change(&member, shard, |_| None).await;
+            for shard in service.differences.all().into_keys().map(ShardId) {
+                if service.context.store.existing_replica(shard).is_none() {
+                    differences::change(&service, shard, |_| None).await;
                 }
             }
-            let groups = member.node.groups();
-            let parts = member.context.store.live_bytes() / groups.len().max(1) as u64 / PART_BYTES;
+            let groups = service.node.groups();
+            let parts =
+                service.context.store.live_bytes() / groups.len().max(1) as u64 / PART_BYTES;
             let width = Part::WHOLE / parts.next_power_of_two().min(Part::WHOLE);
             for group in groups {
                 self.visit(&group, width).await;
             }
-            member.lifetime.rest(INTERVAL).await;
+            service.lifetime.rest(INTERVAL).await;
         }
     }
 
     /// A part has `width` turns.
     async fn visit(&mut self, group: &Group, width: u64) {
         let shard = group.shard();
-        if self.delayed.contains_key(&shard) || !self.member.context.store.clock().is_set() {
+        if self.delayed.contains_key(&shard) || !self.service.context.store.clock().is_set() {
             return;
         }
         let begun = Instant::now();
-        let compared = match self.member.differences.of(shard) {
+        let compared = match self.service.differences.of(shard) {
             Some(known) => self.compare_again(group, known, width).await,
             None => self.compare_due(group, width).await,
         };
-        let state = self.member.differences.of(shard);
+        let state = self.service.differences.of(shard);
         let delay = match compared {
             Err(error) => {
                 tracing::debug!(%shard, %error, "replicas not compared; retrying");
@@ -121,7 +123,7 @@ impl Comparer {
         // Spreads the shards over the period.
         let offset = period * u64::from(shard.0.wrapping_mul(40_503)) / (1 << u16::BITS);
         let turn =
-            (self.member.context.store.clock().running().0 + offset) / (period / Part::WHOLE);
+            (self.service.context.store.clock().running().0 + offset) / (period / Part::WHOLE);
         let due = turn - turn % width;
         let done = self.turns.entry(shard).or_insert(due);
         if *done >= due || !group.is_leader() {
@@ -132,10 +134,10 @@ impl Comparer {
         *done += (due - *done - 1) / Part::WHOLE * Part::WHOLE;
         let start = *done % Part::WHOLE;
         let end = (start + 1).next_multiple_of(width);
-        let outcome = compare(&self.member, group, Part(start..end)).await?;
+        let outcome = compare(&self.service, group, Part(start..end)).await?;
         *done += end - start;
         if outcome.disputed.is_some() {
-            differences::change(&self.member, shard, |old| old.or(Some(Difference::Disputed)))
+            differences::change(&self.service, shard, |old| old.or(Some(Difference::Disputed)))
                 .await;
         }
         Ok(())
@@ -148,12 +150,12 @@ impl Comparer {
         known: Difference,
         width: u64,
     ) -> Result<(), NodeError> {
-        let member = &self.member;
+        let service = &self.service;
         let shard = group.shard();
-        let node = member.id();
+        let node = service.knowledge.id();
         let mut outcome = Outcome::default();
         for start in (0..Part::WHOLE).step_by(width as usize) {
-            outcome.add(compare(member, group, Part(start..start + width)).await?);
+            outcome.add(compare(service, group, Part(start..start + width)).await?);
         }
         let state = outcome.disputed.map(|_| Difference::Disputed);
         // An absent voter may be the one that decides a dispute, or causes it.
@@ -168,12 +170,12 @@ impl Comparer {
                 Ok(())
             };
         }
-        if known == Difference::Odd && shard != META_GROUP && member.context.host.is_quiet(shard) {
+        if known == Difference::Odd && shard != META_GROUP && service.context.host.is_quiet(shard) {
             // The write path may have cached the length of a collection.
-            member.context.host.renew(shard);
+            service.context.host.renew(shard);
         }
         let update = |old| if old == Some(known) { state } else { old };
-        if differences::change(member, shard, update).await && state.is_none() {
+        if differences::change(service, shard, update).await && state.is_none() {
             tracing::warn!(
                 "node {node} has the same records of shard {shard} as the other replicas again"
             );
@@ -183,17 +185,21 @@ impl Comparer {
 }
 
 /// Compares this node's replica with those of a majority, and repairs what differs.
-async fn compare(member: &Arc<Member>, group: &Group, part: Part) -> Result<Outcome, NodeError> {
+async fn compare(
+    service: &Arc<RepairService>,
+    group: &Group,
+    part: Part,
+) -> Result<Outcome, NodeError> {
     let shard = group.shard().0;
     let mut nodes = voters(&group.status());
-    nodes.insert(member.id());
+    nodes.insert(service.knowledge.id());
     if nodes.len() == 1 {
         return Ok(Outcome::default());
     }
-    let expired_by = member.context.store.clock().running().0 + EXPIRY_MARGIN.as_millis() as u64;
+    let expired_by = service.context.store.clock().running().0 + EXPIRY_MARGIN.as_millis() as u64;
     let request = |session| Request::Compare { session, shard, part, expired_by };
-    let mut survey = Survey::begin(member, nodes, request).await;
-    let outcome = compare_in(member, group, &mut survey).await;
+    let mut survey = Survey::begin(service, nodes, request).await;
+    let outcome = compare_in(service, group, &mut survey).await;
     spawn(survey.end());
     if let Ok(Outcome { disputed: Some(key), .. }) = &outcome {
         tracing::error!(
@@ -204,27 +210,27 @@ async fn compare(member: &Arc<Member>, group: &Group, part: Part) -> Result<Outc
 }
 
 async fn compare_in(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     group: &Group,
     survey: &mut Survey,
 ) -> Result<Outcome, NodeError> {
     let voters = voters(&group.status());
     let check = |survey: &Survey| {
         let nodes = survey.answering();
-        let suffice =
-            nodes.contains(&member.id()) && 2 * nodes.intersection(&voters).count() > voters.len();
+        let suffice = nodes.contains(&service.knowledge.id())
+            && 2 * nodes.intersection(&voters).count() > voters.len();
         if suffice { Ok(()) } else { Err(later("too few replicas take part")) }
     };
     check(survey)?;
     let mark = Request::Mark { session: survey.id(), shard: group.shard().0 };
-    mark.send::<()>(member, leader_of(group)?).await?;
+    mark.send::<()>(service, leader_of(group)?).await?;
     let found = survey.pass(Pass::DigestOnly).await;
     check(survey)?;
     if found.windows(2).any(|pair| pair[0].0.applied != pair[1].0.applied) {
         return Err(later("the mark was proposed twice"));
     }
     let differing = differing_buckets(&Vec::from_iter(found.iter().map(|(it, _)| &it.digest)));
-    let counts = member.repair_counts();
+    let counts = service.corruption.counts();
     counts.mismatches.fetch_add(u64::from(!differing.is_empty()), Ordering::Relaxed);
     let mut outcome = Outcome::default();
     for buckets in differing {
@@ -232,7 +238,7 @@ async fn compare_in(
         check(survey)?;
         let listings: Vec<WriteBatch> = found.into_iter().map(|(_, listing)| listing).collect();
         let keys = blocking("compare keys", move || differing_keys(&listings)).await?;
-        outcome.add(rewrite::request(member, group, &keys).await?);
+        outcome.add(rewrite::request(service, group, &keys).await?);
     }
     counts.comparisons.fetch_add(1, Ordering::Relaxed);
     outcome.absent.extend(voters.difference(survey.answering()).map(|node| node.0));

@@ -11,25 +11,17 @@ use std::time::Duration;
 
 use aryavarth_topology::{NodeId, ShardCount, ShardId};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
+use crate::context::NodeContext;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::member::Member;
-use crate::node::NodeContext;
+use crate::messages::Difference;
+use crate::repair::service::RepairService;
 use crate::tasks::{blocking, spawn};
 
 const FILE: &str = "cluster.differences";
 /// Interval between the attempts of an odd replica to hand over.
 const INTERVAL: Duration = Duration::from_millis(250);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Difference {
-    /// A record of this node's replica differed from that of a majority, or was corrected at a start.
-    Odd,
-    /// The replicas differ in a record, and no majority has the same.
-    Disputed,
-}
 
 type ByShard = BTreeMap<u16, Difference>;
 
@@ -110,24 +102,25 @@ pub(super) fn save_as_odd(
 
 /// Changes and saves the state of a shard. Returns whether it has changed.
 pub(super) async fn change(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     shard: ShardId,
     change: impl FnOnce(Option<Difference>) -> Option<Difference>,
 ) -> bool {
-    if !member.differences.change(shard, change) {
+    if !service.differences.change(shard, change) {
         return false;
     }
-    member.heartbeats.now.notify_one();
-    spawn(hand_over_while_odd(Arc::clone(member), shard));
-    let member = Arc::clone(member);
+    service.heartbeats.now.notify_one();
+    spawn(hand_over_while_odd(Arc::clone(service), shard));
+    let service = Arc::clone(service);
     // A panic has been logged.
-    let _ = blocking("save differences", move || member.differences.save()).await;
+    let _ = blocking("save differences", move || service.differences.save()).await;
     true
 }
 
-pub(super) async fn note_outvoted(member: &Arc<Member>, shard: ShardId) {
-    if member.node.group(shard).is_ok() && change(member, shard, |_| Some(Difference::Odd)).await {
-        let node = member.id();
+pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) {
+    if service.node.group(shard).is_ok() && change(service, shard, |_| Some(Difference::Odd)).await
+    {
+        let node = service.knowledge.id();
         tracing::error!(
             "node {node} serves shard {shard} no more until all its records are compared"
         );
@@ -135,14 +128,14 @@ pub(super) async fn note_outvoted(member: &Arc<Member>, shard: ShardId) {
 }
 
 /// An odd replica may win an election, if only it has all entries.
-pub(super) async fn hand_over_while_odd(member: Arc<Member>, shard: ShardId) {
-    while member.context.shards.of(shard).is_odd() && !member.lifetime.is_stopping() {
-        if let Ok(group) = member.node.group(shard)
-            && let Some(to) = member.transfers.fitness.successor(&group).await
-            && let Err(error) = member.transfers.transfer(shard, to).await
+pub(super) async fn hand_over_while_odd(service: Arc<RepairService>, shard: ShardId) {
+    while service.context.shards.of(shard).is_odd() && !service.lifetime.is_stopping() {
+        if let Ok(group) = service.node.group(shard)
+            && let Some(to) = service.transfers.fitness.successor(&group).await
+            && let Err(error) = service.transfers.transfer(shard, to).await
         {
             tracing::warn!(%shard, %to, %error, "leadership not transferred");
         }
-        member.lifetime.rest(INTERVAL).await;
+        service.lifetime.rest(INTERVAL).await;
     }
 }

@@ -16,7 +16,7 @@ use super::rewrite::voters;
 use super::sessions::{Findings, Pass};
 use super::survey::Survey;
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::repair::service::RepairService;
 use crate::tasks::{blocking, spawn};
 
 /// Bytes of entries that are read at once.
@@ -47,24 +47,24 @@ fn hidden(diagnosis: &Diagnosis) -> Option<&HiddenKey> {
 
 /// Replaces hidden keys by known ones, as far as possible.
 pub(super) async fn identify(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     diagnoses: Vec<Diagnosis>,
 ) -> Result<(Vec<Diagnosis>, Searched), NodeError> {
-    let store = member.context.store.clone();
+    let store = service.context.store.clone();
     let diagnoses = blocking("identify keys", move || identify_alone(&store, diagnoses)).await?;
     if !diagnoses.iter().any(|diagnosis| hidden(diagnosis).is_some()) {
         return Ok((diagnoses, Searched::NoNode));
     }
-    let store = member.context.store.clone();
+    let store = service.context.store.clone();
     let clues = store.clues(diagnoses.iter().filter_map(hidden));
-    let groups = member.node.groups();
+    let groups = service.node.groups();
     let applied =
         groups.iter().filter_map(|it| Some((it.shard().0, it.applied()?.index.0))).collect();
     let mut peers: BTreeSet<_> = groups.iter().flat_map(|group| voters(&group.status())).collect();
-    peers.remove(&member.id());
+    peers.remove(&service.knowledge.id());
     let asked = peers.len();
     let mut survey =
-        Survey::begin(member, peers, |session| Request::Search { session, clues, applied }).await;
+        Survey::begin(service, peers, |session| Request::Search { session, clues, applied }).await;
     let found = survey.pass(Pass::All).await;
     spawn(survey.end());
     // A replica that is behind this one has not searched.

@@ -21,11 +21,11 @@ use serde::{Deserialize, Serialize};
 use super::digest::Part;
 use super::sessions::{self, Pass, SessionId};
 use super::{differences, rewrite};
-use crate::Later;
 use crate::error::NodeError;
-use crate::member::Member;
-use crate::peers::requests::MAJORITY_TIMEOUT;
+use crate::host::Later;
+use crate::repair::service::RepairService;
 use crate::tasks::blocking;
+use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// The first byte of a request.
 pub(crate) const REPAIR_REQUEST: u8 = b'P';
@@ -87,26 +87,27 @@ impl Request {
     /// Sends the request to a node, which may be this one.
     pub(super) async fn send<T: DeserializeOwned + Send + 'static>(
         &self,
-        member: &Arc<Member>,
+        service: &Arc<RepairService>,
         to: NodeId,
     ) -> Result<T, NodeError> {
-        Ok(self.exchange(member, to, &WriteBatch::new()).await?.0)
+        Ok(self.exchange(service, to, &WriteBatch::new()).await?.0)
     }
 
     /// As [`send`](Request::send), with records in both directions.
     pub(super) async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
-        member: &Arc<Member>,
+        service: &Arc<RepairService>,
         to: NodeId,
         keys: &WriteBatch,
     ) -> Result<(T, WriteBatch), NodeError> {
         let body = encode(vec![REPAIR_REQUEST], self, keys);
-        let response = if to == member.id() {
-            let answered = answer(Arc::clone(member), body);
-            let answered = tokio::time::timeout(member.timing().of(self.timeout()), answered).await;
+        let response = if to == service.knowledge.id() {
+            let answered = answer(Arc::clone(service), body);
+            let answered =
+                tokio::time::timeout(service.knowledge.timing().of(self.timeout()), answered).await;
             answered.map_err(|_| later("no answer in time"))?
         } else {
-            member.peers.pass_on(to, body, self.timeout()).await?
+            service.peers.pass_on(to, body, self.timeout()).await?
         };
         let decoded = blocking("decode records", move || decode::<Result<T, String>>(&response));
         let (head, records) = decoded.await??;
@@ -139,21 +140,21 @@ pub(super) fn check_space(group: &Group) -> Result<(), NodeError> {
 }
 
 /// Answers a request that begins with [`REPAIR_REQUEST`].
-pub(crate) fn answer(member: Arc<Member>, body: Bytes) -> Later<Bytes> {
+pub(crate) fn answer(service: Arc<RepairService>, body: Bytes) -> Later<Bytes> {
     Box::pin(async move {
-        execute(&member, &body[1..]).await.unwrap_or_else(|error| {
+        execute(&service, &body[1..]).await.unwrap_or_else(|error| {
             encode(Vec::new(), &Err::<(), String>(error.to_string()), &WriteBatch::new())
         })
     })
 }
 
-async fn execute(member: &Arc<Member>, body: &[u8]) -> Result<Bytes, NodeError> {
+async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, NodeError> {
     let (request, keys) = decode(body)?;
-    let group = |shard| member.node.group(ShardId(shard));
+    let group = |shard| service.node.group(ShardId(shard));
     match request {
         Request::Compare { session, shard, part, expired_by } => {
             sessions::begin_comparison(
-                member,
+                service,
                 session,
                 &group(shard)?,
                 part,
@@ -166,16 +167,16 @@ async fn execute(member: &Arc<Member>, body: &[u8]) -> Result<Bytes, NodeError> 
             group.propose(Mark::from(session).effects(), Basis::Anything).await?;
         }
         Request::Search { session, clues, applied } => {
-            sessions::begin_search(member, session, clues, applied)?
+            sessions::begin_search(service, session, clues, applied)?
         }
-        Request::Step(session, pass) => return member.sessions.step(session, pass).await,
-        Request::Findings(session, pass) => return member.sessions.findings(session, pass).await,
-        Request::End(session) => member.sessions.end(session),
-        Request::Rewrite { shard } => return rewrite::lead(member, &group(shard)?, keys).await,
+        Request::Step(session, pass) => return service.sessions.step(session, pass).await,
+        Request::Findings(session, pass) => return service.sessions.findings(session, pass).await,
+        Request::End(session) => service.sessions.end(session),
+        Request::Rewrite { shard } => return rewrite::lead(service, &group(shard)?, keys).await,
         Request::Vote { shard, applied } => {
-            return rewrite::vote(member, &group(shard)?, EntryIndex(applied), keys).await;
+            return rewrite::vote(service, &group(shard)?, EntryIndex(applied), keys).await;
         }
-        Request::Outvoted { shard } => differences::note_outvoted(member, ShardId(shard)).await,
+        Request::Outvoted { shard } => differences::note_outvoted(service, ShardId(shard)).await,
     }
     Ok(response(&(), &WriteBatch::new()))
 }

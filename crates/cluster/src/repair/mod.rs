@@ -13,7 +13,6 @@
 //! | file | what |
 //! |---|---|
 //! | `scrub.rs` | reads all records from time to time |
-//! | `reports.rs` | takes reports of corruption |
 //! | `repairer.rs`, `hidden_keys.rs` | repairs corrupt records; finds their keys |
 //! | `comparison.rs`, `digest.rs` | compares replicas at one entry of their log |
 //! | `differences.rs` | a replica that differs serves no client |
@@ -24,6 +23,7 @@
 //! | `opening.rs` | corrects flipped bits that keep the store from opening |
 //! | `replacement.rs` | at its start, a corrupt node becomes a new, empty one |
 //! | `rollback.rs` | detects a disk that was rolled back to an older state |
+//! | `service.rs` | the parts of a member that compare and repair records |
 //!
 //! # Invariant
 //! - A corrupt record is never returned to a client.
@@ -38,67 +38,10 @@ pub(crate) mod quarantine;
 pub(crate) mod repairer;
 pub(crate) mod replacement;
 pub(crate) mod replacement_request;
-pub(crate) mod reports;
 mod rewrite;
 pub(crate) mod rollback;
 pub(crate) mod scrub;
+pub(crate) mod service;
 pub(crate) mod sessions;
 mod survey;
 mod verdict;
-
-use std::sync::atomic::AtomicU64;
-
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-/// Corruption found on this node.
-#[derive(Debug, Default)]
-pub(crate) struct Repairs {
-    noted: Notify,
-    wanted: Notify,
-    /// Notified when corrupt records were written again.
-    rewritten: Notify,
-    /// Notified when corruption hides keys: it is unknown which ones.
-    pub(crate) hidden: Notify,
-    /// Places that the next start must not read.
-    pub(crate) to_quarantine: Mutex<Vec<aryavarth::Error>>,
-    pub(crate) quarantine_wanted: Notify,
-    pub counts: RepairCounts,
-}
-
-/// Counters since the start of the node.
-#[derive(Debug, Default)]
-pub struct RepairCounts {
-    /// Bytes read by scrubs.
-    pub scrubbed: AtomicU64,
-    /// Corrupt records found.
-    pub found: AtomicU64,
-    /// Corrupt records repaired.
-    pub repaired: AtomicU64,
-    /// Comparisons of replicas that this node has completed.
-    pub comparisons: AtomicU64,
-    /// Comparisons with different digests.
-    pub mismatches: AtomicU64,
-    /// How often a majority had other records than a replica, while this node led.
-    pub outvoted: AtomicU64,
-}
-
-impl Repairs {
-    /// Starts to repair the corrupt records that the store has noted.
-    pub(crate) fn repair_now(&self) {
-        self.noted.notify_one();
-    }
-
-    /// Starts a repair, and waits until one has written records again.
-    pub(crate) async fn await_rewrite(&self) {
-        let rewritten = self.rewritten.notified();
-        self.repair_now();
-        rewritten.await;
-    }
-
-    /// Starts a scrub of everything now.
-    pub(crate) fn look(&self) {
-        self.repair_now();
-        self.wanted.notify_one();
-    }
-}

@@ -8,8 +8,8 @@ use aryavarth::{Error, FlippedBit, KvStore, Options};
 
 use super::differences;
 use crate::data_dir::DataDir;
-use crate::membership::identity_file::{IdentityFile, Phase};
-use crate::membership::saved_topology;
+use crate::files::identity_file::{IdentityFile, Phase};
+use crate::files::saved_topology;
 use crate::reserved;
 
 /// Each correction repeats the opening. With more flipped bits, the node is replaced.

@@ -16,12 +16,11 @@ use std::time::Duration;
 use aryavarth::{Error, Quarantined, ShardId};
 use aryavarth_replication::{EntryIndex, Node};
 
+use crate::context::NodeContext;
+use crate::corruption::{CorruptionReports, Repairs};
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
-use crate::repair::Repairs;
-use crate::repair::reports::CorruptionReports;
 use crate::tasks::blocking;
 
 /// Delay before a place is tried again.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::hidden_keys::{self, Searched};
 use super::rewrite;
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::repair::service::RepairService;
 use crate::reserved;
 use crate::tasks::blocking;
 
@@ -37,27 +37,27 @@ struct Place {
 }
 
 pub(crate) struct Repairer {
-    member: Arc<Member>,
+    service: Arc<RepairService>,
     /// By their descriptions.
     places: BTreeMap<String, Place>,
 }
 
 impl Repairer {
-    pub(crate) fn new(member: &Arc<Member>) -> Repairer {
-        Repairer { member: Arc::clone(member), places: BTreeMap::new() }
+    pub(crate) fn new(service: &Arc<RepairService>) -> Repairer {
+        Repairer { service: Arc::clone(service), places: BTreeMap::new() }
     }
 
     pub(crate) async fn run(mut self) {
         let mut delay = INTERVAL;
         let mut due = Instant::now();
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             tokio::select! {
                 biased;
-                () = self.member.corruption.repairs.noted.notified() => {}
-                () = self.member.lifetime.rest(INTERVAL) => {}
+                () = self.service.corruption.repairs.noted.notified() => {}
+                () = self.service.lifetime.rest(INTERVAL) => {}
             }
             let known = self.places.len();
-            for error in self.member.context.store.take_corrupt_places(MAX_PLACES - known) {
+            for error in self.service.context.store.take_corrupt_places(MAX_PLACES - known) {
                 let place = Place { error, was_live: false, key: None, missed_since: None };
                 self.places.entry(place.error.place()).or_insert(place);
             }
@@ -72,7 +72,7 @@ impl Repairer {
             }
             if was_full && self.places.len() < MAX_PLACES {
                 // The store has not noted all.
-                self.member.corruption.repairs.look();
+                self.service.corruption.repairs.look();
             }
             due = Instant::now() + delay;
             delay = MAX_DELAY.min(2 * delay);
@@ -82,33 +82,33 @@ impl Repairer {
     async fn repair(&mut self) -> Result<(), NodeError> {
         let mut diagnoses = self.examine().await?;
         let mut searched = Searched::NoNode;
-        if !self.member.corruption.waits_to_be_replaced() {
-            (diagnoses, searched) = hidden_keys::identify(&self.member, diagnoses).await?;
+        if !self.service.corruption.waits_to_be_replaced() {
+            (diagnoses, searched) = hidden_keys::identify(&self.service, diagnoses).await?;
         }
         let mut outcome = Ok(());
         let mut by_shard: BTreeMap<ShardId, WriteBatch> = BTreeMap::new();
         for (place, diagnosis) in self.places.values_mut().zip(&diagnoses) {
             match diagnosis {
                 Diagnosis::Key(_, key) if reserved::is_local(key) => {
-                    self.member.context.store.write_unsynced(WriteBatch::new().remove(key))?;
+                    self.service.context.store.write_unsynced(WriteBatch::new().remove(key))?;
                 }
                 Diagnosis::Key(keyspace, key) => {
-                    let shard = reserved::group_of(self.member.context.shards.slots(), key);
+                    let shard = reserved::group_of(self.service.context.shards.slots(), key);
                     by_shard.entry(shard).or_default().in_keyspace(*keyspace).remove(key);
                     place.key = Some((*keyspace, key.clone()));
                 }
-                Diagnosis::Hidden(_) => place.note_hidden(&self.member, searched),
+                Diagnosis::Hidden(_) => place.note_hidden(&self.service, searched),
                 Diagnosis::Gone | Diagnosis::Unused => {}
             }
         }
         for (shard, keys) in &by_shard {
             // Without a group, the keys are remnants of a dropped replica, and about to be removed.
-            if let Ok(group) = self.member.node.group(*shard) {
-                outcome = rewrite::request(&self.member, &group, keys).await.and(outcome);
+            if let Ok(group) = self.service.node.group(*shard) {
+                outcome = rewrite::request(&self.service, &group, keys).await.and(outcome);
             }
         }
         if !by_shard.is_empty() {
-            self.member.corruption.repairs.rewritten.notify_waiters();
+            self.service.corruption.repairs.rewritten.notify_waiters();
             diagnoses = self.examine().await?;
         }
         self.finish(&diagnoses).await.and(outcome)
@@ -116,13 +116,13 @@ impl Repairer {
 
     /// A diagnosis for each place.
     async fn examine(&mut self) -> Result<Vec<Diagnosis>, NodeError> {
-        let store = self.member.context.store.clone();
+        let store = self.service.context.store.clone();
         let errors: Vec<Error> = self.places.values().map(|place| place.error.clone()).collect();
         let diagnoses =
             blocking("examine corrupt records", move || store.examine(&errors)).await??;
         for ((name, place), diagnosis) in self.places.iter_mut().zip(&diagnoses) {
             if is_live(diagnosis) && !std::mem::replace(&mut place.was_live, true) {
-                self.member.repair_counts().found.fetch_add(1, Ordering::Relaxed);
+                self.service.corruption.counts().found.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(
                     error = name,
                     "corrupt record found; repairing it from another replica"
@@ -137,15 +137,15 @@ impl Repairer {
         let dead = self.places.values().zip(diagnoses).filter(|(_, it)| !is_live(it));
         let dead: Vec<_> =
             dead.map(|(place, diagnosis)| (place.clone(), diagnosis.clone())).collect();
-        let member = Arc::clone(&self.member);
+        let service = Arc::clone(&self.service);
         let finished = blocking("restore corrupt records", move || -> Result<_, Error> {
-            let store = &member.context.store;
+            let store = &service.context.store;
             let mut needs_checkpoint = false;
             for (place, diagnosis) in &dead {
                 if matches!(diagnosis, Diagnosis::Unused)
                     && place.restore(store) != Some(Repaired::Yes)
                 {
-                    member.corruption.quarantine_later(&place.error);
+                    service.corruption.quarantine_later(&place.error);
                     needs_checkpoint |= place.was_live;
                 }
             }
@@ -155,7 +155,7 @@ impl Repairer {
         for (place, _) in finished.await?? {
             self.places.remove(&place.error.place());
             if place.was_live {
-                self.member.repair_counts().repaired.fetch_add(1, Ordering::Relaxed);
+                self.service.corruption.counts().repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!("corrupt record repaired from another replica");
             }
         }
@@ -168,16 +168,16 @@ fn is_live(diagnosis: &Diagnosis) -> bool {
 }
 
 impl Place {
-    fn note_hidden(&mut self, member: &Member, searched: Searched) {
+    fn note_hidden(&mut self, service: &RepairService, searched: Searched) {
         // The index has the key, so a start need not read the record.
-        member.corruption.quarantine_later(&self.error);
+        service.corruption.quarantine_later(&self.error);
         let limit = match searched {
             Searched::NoNode => return,
             Searched::SomeNodes => PARTIAL_SEARCH_TIME,
             Searched::AllNodes => SEARCH_TIME,
         };
         if self.missed_since.get_or_insert_with(Instant::now).elapsed() >= limit {
-            member.corruption.ask_for_replacement(&self.error);
+            service.corruption.ask_for_replacement(&self.error);
         }
     }
 

@@ -23,18 +23,18 @@ use std::sync::Arc;
 
 use aryavarth::{KvStore, Options, Timekeeper};
 use aryavarth_settings::OnCorruption;
-use aryavarth_topology::{Incarnation, NodeId, ShardId, Topology};
+use aryavarth_topology::{Incarnation, NodeId, Topology};
 
-use crate::ClusterOptions;
 use crate::Start;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::membership::admission::only_replica;
-use crate::membership::identity_file::{FILE, IdentityFile, Phase, StoreContent};
-use crate::membership::{joining, saved_topology};
-use crate::peers::messages::ReplacedNode;
+use crate::files::identity_file::{FILE, IdentityFile, Phase, StoreContent};
+use crate::files::{saved_topology, version_file};
+use crate::knowledge::redundancy::{alone, only_replica};
+use crate::membership::joining::{self, asked};
+use crate::messages::ReplacedNode;
+use crate::options::ClusterOptions;
 use crate::repair::{opening, rollback};
-use crate::upgrade::version_file;
 
 /// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
 /// data.
@@ -58,7 +58,7 @@ pub async fn open_or_replace(
         }
         // The node goes on with what is intact.
         Some(identity_file) if has_store(data_dir) => identity_file.write(data_dir)?,
-        Some(_) => return Err(NodeError::awaits_replacement(data_dir)),
+        Some(_) => return Err(NodeError::awaits_replacement(data_dir.directory())),
         None => {}
     }
     match opening::open(data_dir, &store) {
@@ -122,12 +122,6 @@ pub(crate) fn prepare(
     let identity_file = IdentityFile { incarnation, phase };
     identity_file.write(data_dir)?;
     Ok(identity_file)
-}
-
-/// A shard of which a node has the only replica.
-pub(crate) fn alone(topology: &Topology, node: NodeId) -> Option<ShardId> {
-    let mut groups = topology.groups();
-    groups.find(|(_, group)| group.voters.contains(&node) && group.voters.len() == 1).map(|g| g.0)
 }
 
 /// Turns the directory of a corrupt node into a new node. Waits for the other nodes until they
@@ -194,19 +188,6 @@ pub fn awaits_first_replica(data_dir: &DataDir) -> bool {
 /// Whether the store has not been moved aside yet.
 fn has_store(data_dir: &DataDir) -> bool {
     matches!(KvStore::folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
-}
-
-/// The peer addresses to ask: all other known nodes, then the operator's addresses, as all of them
-/// may have moved.
-pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
-    let others = known.nodes().filter(|other| other.id != node);
-    let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
-    for contact in start.contacts() {
-        if !asked.contains(contact) {
-            asked.push(contact.clone());
-        }
-    }
-    asked
 }
 
 /// Moves the corrupt store aside, for the operator to inspect and delete.

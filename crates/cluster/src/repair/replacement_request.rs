@@ -25,36 +25,31 @@ use aryavarth_settings::OnCorruption;
 use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology};
 
 use crate::error::NodeError;
+use crate::files::identity_file::{Phase, is_corrupt};
 use crate::knowledge::Knowledge;
-use crate::member::Member;
-use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::messages::{PeerRequest, PeerResponse};
 use crate::meta_group::MetaGroup;
-use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::repair::replacement;
+use crate::repair::service::RepairService;
 
 /// Delay before the node asks again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Whether the identity file notes corruption that hides keys.
-pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
-    matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
-}
-
 /// The task that asks for the replacement of this node.
 pub(crate) struct ReplacementSeeker {
-    member: Arc<Member>,
+    service: Arc<RepairService>,
     /// The last error in the log, which is not logged again.
     logged: String,
 }
 
 impl ReplacementSeeker {
-    pub(crate) fn new(member: &Arc<Member>) -> ReplacementSeeker {
-        ReplacementSeeker { member: Arc::clone(member), logged: String::new() }
+    pub(crate) fn new(service: &Arc<RepairService>) -> ReplacementSeeker {
+        ReplacementSeeker { service: Arc::clone(service), logged: String::new() }
     }
 
     /// While corruption hides keys, asks for permission to leave, and then leaves.
     pub(crate) async fn run(mut self) {
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             if let Err(error) = self.request_replacement().await {
                 let error = error.to_string();
                 if error != self.logged {
@@ -64,21 +59,21 @@ impl ReplacementSeeker {
             }
             tokio::select! {
                 biased;
-                () = self.member.corruption.repairs.hidden.notified() => {}
-                () = self.member.lifetime.rest(RETRY_DELAY) => {}
+                () = self.service.corruption.repairs.hidden.notified() => {}
+                () = self.service.lifetime.rest(RETRY_DELAY) => {}
             }
         }
     }
 
     async fn request_replacement(&self) -> Result<(), NodeError> {
-        let Some(topology) = self.member.topology() else { return Ok(()) };
+        let Some(topology) = self.service.knowledge.topology() else { return Ok(()) };
         // Its shutdown may take a while. To say now that it stays would let a second node leave.
-        if matches!(self.member.identity_file.lock().phase, Phase::Replacing { .. }) {
+        if matches!(self.service.identity_file.lock().phase, Phase::Replacing { .. }) {
             return Ok(());
         }
-        let goes = self.member.corruption.waits_to_be_replaced()
-            && self.member.context.host.policy().on_damage == OnCorruption::Replace;
-        let question = match (goes, topology.corruption(self.member.id())) {
+        let goes = self.service.corruption.waits_to_be_replaced()
+            && self.service.context.host.policy().on_damage == OnCorruption::Replace;
+        let question = match (goes, topology.corruption(self.service.knowledge.id())) {
             (true, _) => PeerRequest::MayGo,
             (false, Some(_)) => PeerRequest::Stays,
             (false, None) => return Ok(()),
@@ -86,7 +81,7 @@ impl ReplacementSeeker {
         if goes {
             self.transfer_to_intact_nodes().await;
         }
-        match self.member.ask_meta(question).await {
+        match self.service.meta_client.ask(question).await {
             PeerResponse::Done if goes => self.end_for_replacement(&topology),
             PeerResponse::Done => Ok(()),
             other => Err(other.refusal()),
@@ -95,12 +90,12 @@ impl ReplacementSeeker {
 
     /// Transfers leaderships to intact nodes.
     async fn transfer_to_intact_nodes(&self) {
-        for group in self.member.node.groups() {
-            let Some(to) = self.member.transfers.fitness.intact_successor(&group).await else {
+        for group in self.service.node.groups() {
+            let Some(to) = self.service.transfers.fitness.intact_successor(&group).await else {
                 continue;
             };
             let shard = group.shard();
-            if let Err(error) = self.member.transfers.transfer(shard, to).await {
+            if let Err(error) = self.service.transfers.transfer(shard, to).await {
                 tracing::warn!(%shard, %to, %error, "leadership not transferred to an intact node yet");
             }
         }
@@ -108,17 +103,17 @@ impl ReplacementSeeker {
 
     /// Ends the process. The next start replaces the node.
     fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
-        let mut identity_file = self.member.identity_file.lock();
+        let mut identity_file = self.service.identity_file.lock();
         // It may be ending already.
         if is_corrupt(&identity_file) {
             *identity_file = replacement::prepare(
-                &self.member.context.options.data_dir,
+                &self.service.context.options.data_dir,
                 *identity_file,
                 topology,
             )?;
             let why = "corruption hides keys on this node, and the other nodes can do without it: start the node \
                        again, and a new one replaces it, which the other nodes fill";
-            self.member.context.host.shutdown(NodeError::Refused(why.to_owned()));
+            self.service.context.host.shutdown(NodeError::Refused(why.to_owned()));
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::{Request, check_space, later, leader_of, response};
 use super::verdict::{Ballot, Verdict, decide};
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::repair::service::RepairService;
 use crate::reserved;
 use crate::tasks::blocking;
 
@@ -78,14 +78,14 @@ pub(super) fn voters(status: &GroupStatus) -> BTreeSet<NodeId> {
 
 /// Asks the leader to write the keys of a batch again, and waits until that is applied here.
 pub(super) async fn request(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     group: &Group,
     keys: &WriteBatch,
 ) -> Result<Outcome, NodeError> {
     let mut all = Outcome::default();
     let mut failures = 0;
     while all.handled < keys.len() {
-        match request_from(member, group, keys, all.handled).await {
+        match request_from(service, group, keys, all.handled).await {
             Ok(outcome) => {
                 all.add(outcome);
                 failures = 0;
@@ -98,13 +98,13 @@ pub(super) async fn request(
         }
     }
     if let Some(entry) = all.entry {
-        group.wait_applied(EntryIndex(entry), member.timing().of(APPLY_TIMEOUT)).await?;
+        group.wait_applied(EntryIndex(entry), service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
     }
     Ok(all)
 }
 
 async fn request_from(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     group: &Group,
     keys: &WriteBatch,
     first: usize,
@@ -115,12 +115,12 @@ async fn request_from(
         page.in_keyspace(keyspace).remove(key);
     }
     let request = Request::Rewrite { shard: group.shard().0 };
-    Ok(request.exchange(member, leader_of(group)?, &page).await?.0)
+    Ok(request.exchange(service, leader_of(group)?, &page).await?.0)
 }
 
 /// Executes a request on the leader.
 pub(super) async fn lead(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     group: &Group,
     keys: WriteBatch,
 ) -> Result<Bytes, NodeError> {
@@ -129,13 +129,13 @@ pub(super) async fn lead(
     let watch = group.watch(&keys).ok_or_else(|| later("the node cannot lead a repair now"))?;
     let status = group.status();
     let voters = voters(&status);
-    group.wait_applied(watch.since(), member.timing().of(APPLY_TIMEOUT)).await?;
-    let slots = Arc::clone(member.context.shards.slots());
-    if !member.context.shards.of(shard).is_ready() {
-        slots.open(member.data.split_off(shard)?);
+    group.wait_applied(watch.since(), service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
+    let slots = Arc::clone(service.context.shards.slots());
+    if !service.context.shards.of(shard).is_ready() {
+        slots.open(service.data.split_off(shard)?);
     }
     let request = Request::Vote { shard: shard.0, applied: watch.since().0 };
-    let votes = collect(member, &status, &request, &keys).await;
+    let votes = collect(service, &status, &request, &keys).await;
     if status.changing || 2 * votes.len() <= voters.len() {
         return Err(later("no majority of the replicas has answered"));
     }
@@ -151,8 +151,8 @@ pub(super) async fn lead(
         tracing::error!(
             "node {node} has other records of shard {shard} than the majority; repairing them"
         );
-        member.repair_counts().outvoted.fetch_add(1, Ordering::Relaxed);
-        Request::Outvoted { shard: shard.0 }.send::<()>(member, node).await?;
+        service.corruption.counts().outvoted.fetch_add(1, Ordering::Relaxed);
+        Request::Outvoted { shard: shard.0 }.send::<()>(service, node).await?;
     }
     if !records.is_empty() {
         outcome.entry = Some(watch.propose(records, &unwritten).await?.0);
@@ -161,15 +161,17 @@ pub(super) async fn lead(
 }
 
 async fn collect(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     status: &GroupStatus,
     request: &Request,
     keys: &WriteBatch,
 ) -> Votes {
     let mut nodes = voters(status);
-    nodes.retain(|node| *node == member.id() || member.known().is_reachable(*node));
+    nodes.retain(|node| {
+        *node == service.knowledge.id() || service.knowledge.lock().is_reachable(*node)
+    });
     let asked: Vec<_> =
-        nodes.iter().map(|node| request.exchange::<Vote>(member, *node, keys)).collect();
+        nodes.iter().map(|node| request.exchange::<Vote>(service, *node, keys)).collect();
     let votes = join_all(asked).await;
     nodes.into_iter().zip(votes).filter_map(|(node, vote)| Some((node, vote.ok()?))).collect()
 }
@@ -215,7 +217,7 @@ fn count(
 
 /// Reads the records of a voter.
 pub(super) async fn vote(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     group: &Group,
     applied: EntryIndex,
     keys: WriteBatch,
@@ -224,9 +226,9 @@ pub(super) async fn vote(
         return Err(later("the replica cannot apply an entry"));
     }
     let snapshots = group.snapshots();
-    group.wait_applied(applied, member.timing().of(APPLY_TIMEOUT)).await?;
-    let store = member.context.store.clone();
-    let is_odd = member.context.shards.of(group.shard()).is_odd();
+    group.wait_applied(applied, service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
+    let store = service.context.store.clone();
+    let is_odd = service.context.shards.of(group.shard()).is_odd();
     let encoded = blocking("read records for a repair", move || {
         read(&store, &keys).map(|(corrupt, records)| {
             response(&Vote { corrupt, is_odd, now: store.now().0 }, &records)

@@ -30,20 +30,20 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::ClusterOptions;
-use crate::Start;
+use crate::context::NodeContext;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::saved_topology;
 use crate::knowledge::Knowledge;
+use crate::knowledge::redundancy::alone;
 use crate::lifetime::Lifetime;
-use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
-use crate::membership::{joining, saved_topology};
-use crate::node::NodeContext;
-use crate::peers::messages::{PeerRequest, PeerResponse, decode, encode};
-use crate::recovery::exclusion;
-use crate::repair::replacement::{alone, asked};
+use crate::membership::joining::{self, asked};
+use crate::messages::{PeerRequest, PeerResponse, Progress, decode, encode};
+use crate::options::ClusterOptions;
 use crate::tasks::{blocking, spawn};
+use crate::timeouts::FAILURE_TIMEOUT;
+use crate::{Start, exclusion};
 
 const FILE: &str = "cluster.marks";
 /// Interval between two writes of the file, while the logs of other nodes grow.
@@ -198,21 +198,6 @@ impl LogPositions {
 pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
     // An empty batch writes nothing, and returns the last sequence.
     store.write_unsynced(&WriteBatch::new())
-}
-
-/// What other nodes know of a node's log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Progress {
-    /// Up to where the log was synced.
-    pub synced: u64,
-    /// Whether a process of the node is running.
-    pub is_running: bool,
-    /// Whether the node has the only replica of a shard.
-    pub is_alone: bool,
-    /// The cluster that was recovered without the node, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub excluded_from: Option<u64>,
 }
 
 /// Asks the other nodes how far the log of this node had come, before it takes part in the cluster.

@@ -7,11 +7,10 @@ use std::time::Duration;
 use aryavarth::{CorruptContent, CorruptPlace, Scrub};
 use tokio::time::Instant;
 
+use crate::context::NodeContext;
+use crate::corruption::{CorruptionReports, Repairs};
 use crate::error::NodeError;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
-use crate::repair::Repairs;
-use crate::repair::reports::CorruptionReports;
 use crate::tasks::blocking;
 
 /// Bytes read in one step.

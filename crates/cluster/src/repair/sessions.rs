@@ -24,9 +24,10 @@ use tokio::time::timeout;
 use super::digest::{Digest, MAX_LISTING, Part, RecordHash};
 use super::messages::{later, response};
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::repair::service::RepairService;
+use crate::reserved;
+use crate::slots::Slots;
 use crate::tasks::{blocking, spawn};
-use crate::{Slots, reserved};
 
 const MAX_SESSIONS: usize = 16;
 /// A replica that is further behind takes no part.
@@ -124,7 +125,7 @@ impl Sessions {
 }
 
 pub(super) fn begin_comparison(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     id: SessionId,
     group: &Group,
     part: Part,
@@ -132,8 +133,8 @@ pub(super) fn begin_comparison(
 ) -> Result<(), NodeError> {
     let shard = group.shard();
     let mark = group.expect_mark(id.into());
-    let own = Arc::clone(member);
-    begin(member, id, async move {
+    let own = Arc::clone(service);
+    begin(service, id, async move {
         let (index, _records) = mark.await.map_err(|_| later("the mark was missed"))?;
         blocking("begin a comparison", move || {
             Session::at_mark(&own, (shard, index), &part, expired_by)
@@ -143,19 +144,19 @@ pub(super) fn begin_comparison(
 }
 
 pub(super) fn begin_search(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     id: SessionId,
     clues: KeyClues,
     mut applied: BTreeMap<u16, u64>,
 ) -> Result<(), NodeError> {
-    let within = member.timing().of(CATCH_UP_TIMEOUT);
+    let within = service.knowledge.timing().of(CATCH_UP_TIMEOUT);
     let catch_up = |(shard, index): (&u16, &u64)| {
-        let group = member.node.group(ShardId(*shard)).ok().filter(|it| !it.is_blocked())?;
+        let group = service.node.group(ShardId(*shard)).ok().filter(|it| !it.is_blocked())?;
         let index = EntryIndex(*index);
         Some(async move { group.wait_applied(index, within).await.is_ok() })
     };
     let caught_up = join_all(applied.iter().filter_map(catch_up));
-    let own = Arc::clone(member);
+    let own = Arc::clone(service);
     let search = move || -> Result<Session, NodeError> {
         applied.retain(|shard, index| {
             let group = own.node.group(ShardId(*shard)).ok().filter(|it| it.snapshots().is_some());
@@ -165,7 +166,7 @@ pub(super) fn begin_search(
         let scope = Scope::Search { clues, slots: Arc::clone(own.context.shards.slots()) };
         Ok(Session { snapshot: own.context.store.snapshot()?, scope, applied, running: None })
     };
-    begin(member, id, async move {
+    begin(service, id, async move {
         // Under load, a follower is nearly always behind its leader.
         caught_up.await;
         blocking("begin a search", search).await?
@@ -174,11 +175,11 @@ pub(super) fn begin_search(
 
 /// Starts the task that creates a session, and ends it when it is idle.
 fn begin(
-    member: &Arc<Member>,
+    service: &Arc<RepairService>,
     id: SessionId,
     create: impl Future<Output = Result<Session, NodeError>> + Send + 'static,
 ) -> Result<(), NodeError> {
-    let mut all = member.sessions.0.lock();
+    let mut all = service.sessions.0.lock();
     if all.contains_key(&id) {
         return Ok(());
     }
@@ -189,14 +190,16 @@ fn begin(
     let mut locked = Arc::clone(&session).try_lock_owned().expect("the lock is new");
     let (used, mut uses) = watch::channel(());
     all.insert(id, Handle { session, used });
-    let member = Arc::clone(member);
+    let service = Arc::clone(service);
     spawn(async move {
-        if let Ok(created) = timeout(member.timing().of(BEGIN_TIMEOUT), create).await {
+        if let Ok(created) = timeout(service.knowledge.timing().of(BEGIN_TIMEOUT), create).await {
             *locked = created;
         }
         drop(locked);
-        while let Ok(Ok(())) = timeout(member.timing().of(IDLE_TIMEOUT), uses.changed()).await {}
-        member.sessions.end(id);
+        while let Ok(Ok(())) =
+            timeout(service.knowledge.timing().of(IDLE_TIMEOUT), uses.changed()).await
+        {}
+        service.sessions.end(id);
     });
     Ok(())
 }
@@ -204,20 +207,20 @@ fn begin(
 impl Session {
     /// The caller keeps the records of the shard unchanged.
     fn at_mark(
-        member: &Member,
+        service: &RepairService,
         (shard, index): (ShardId, EntryIndex),
         part: &Part,
         expired_by: UnixMillis,
     ) -> Result<Session, NodeError> {
-        let snapshot = member.context.store.snapshot()?;
-        if member.context.store.now() > expired_by {
+        let snapshot = service.context.store.snapshot()?;
+        if service.context.store.now() > expired_by {
             return Err(later("the clock is ahead"));
         }
-        if !member.data.is_of_one_moment(shard) {
+        if !service.data.is_of_one_moment(shard) {
             return Err(later("a snapshot has brought newer records"));
         }
-        let sections = reserved::sections(Arc::clone(member.context.shards.slots()));
-        let sections = sections(shard, &member.data.split_off(shard)?);
+        let sections = reserved::sections(Arc::clone(service.context.shards.slots()));
+        let sections = sections(shard, &service.data.split_off(shard)?);
         let sections =
             sections.iter().map(|all| part.of(all)).filter(|it| !it.is_empty()).collect();
         let scope = Scope::Comparison { sections, expired_by };

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use super::messages::Request;
 use super::sessions::{Findings, Pass, SessionId};
-use crate::member::Member;
+use crate::repair::service::RepairService;
 
 /// The pause after a step is as long as the step, up to this.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Survey {
-    member: Arc<Member>,
+    service: Arc<RepairService>,
     id: SessionId,
     asked: BTreeSet<NodeId>,
     answering: BTreeSet<NodeId>,
@@ -26,14 +26,16 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) async fn begin(
-        member: &Arc<Member>,
+        service: &Arc<RepairService>,
         mut nodes: BTreeSet<NodeId>,
         request: impl FnOnce(SessionId) -> Request,
     ) -> Survey {
-        nodes.retain(|node| *node == member.id() || member.known().is_reachable(*node));
-        let id = SessionId(member.context.options.data_dir.draw());
+        nodes.retain(|node| {
+            *node == service.knowledge.id() || service.knowledge.lock().is_reachable(*node)
+        });
+        let id = SessionId(service.context.options.data_dir.draw());
         let mut survey =
-            Survey { member: Arc::clone(member), id, asked: nodes.clone(), answering: nodes };
+            Survey { service: Arc::clone(service), id, asked: nodes.clone(), answering: nodes };
         survey.ask::<()>(&request(id)).await;
         survey
     }
@@ -48,7 +50,7 @@ impl Survey {
 
     pub(super) async fn pass(&mut self, pass: Pass) -> Vec<(Findings, WriteBatch)> {
         let step = Request::Step(self.id, pass.clone());
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             let begun = Instant::now();
             if self.ask::<bool>(&step).await.iter().all(|(is_complete, _)| *is_complete) {
                 break;
@@ -69,8 +71,10 @@ impl Survey {
     ) -> Vec<(T, WriteBatch)> {
         let nodes = std::mem::take(&mut self.answering);
         let no_keys = WriteBatch::new();
-        let asked: Vec<_> =
-            nodes.iter().map(|node| request.exchange::<T>(&self.member, *node, &no_keys)).collect();
+        let asked: Vec<_> = nodes
+            .iter()
+            .map(|node| request.exchange::<T>(&self.service, *node, &no_keys))
+            .collect();
         let results = join_all(asked).await;
         let mut answers = Vec::new();
         for (node, result) in nodes.into_iter().zip(results) {

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use aryavarth_replication::{EntryIndex, Node, Timeout};
 use aryavarth_topology::ShardId;
 
+use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::knowledge::Knowledge;
-use crate::node::NodeContext;
-use crate::peers::client::Peers;
-use crate::peers::messages::{PeerRequest, PeerResponse};
-use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::peers::Peers;
+use crate::timeouts::PROMPT_TIMEOUT;
 use crate::{clock, planted};
 
 /// The request takes one round trip to the leader, and up to two from there to a majority.

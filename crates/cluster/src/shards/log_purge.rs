@@ -31,9 +31,9 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
 use super::missed_entries::{Allowance, CHEAP_FOR_NODE, Missed};
+use crate::context::NodeContext;
 use crate::idle_watch::IdleWatch;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
 use crate::tasks::{all, spawn};
 
 /// Interval between two purges.

@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::health::local::Liveness;
 use crate::idle_watch::IdleWatch;
-use crate::member::Member;
-use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
-use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::messages::{LeaderReport, PeerRequest, PeerResponse};
+use crate::shards::service::ReplicaService;
 use crate::shards::{outdated_copies, splitting};
 use crate::tasks::blocking;
+use crate::timeouts::PROMPT_TIMEOUT;
 
 /// Interval between two checks, if the topology does not change.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -65,27 +65,27 @@ impl Relapses {
 
 /// The task that creates, drops and reopens replicas.
 pub(crate) struct ReplicaMaintainer {
-    member: Arc<Member>,
+    service: Arc<ReplicaService>,
     relapses: Relapses,
 }
 
 impl ReplicaMaintainer {
-    pub(crate) fn new(member: &Arc<Member>) -> ReplicaMaintainer {
-        ReplicaMaintainer { member: Arc::clone(member), relapses: Relapses::default() }
+    pub(crate) fn new(service: &Arc<ReplicaService>) -> ReplicaMaintainer {
+        ReplicaMaintainer { service: Arc::clone(service), relapses: Relapses::default() }
     }
 
     pub(crate) async fn run(self) {
-        let mut epoch = self.member.knowledge.epoch.subscribe();
+        let mut epoch = self.service.knowledge.epoch.subscribe();
         let mut idle = IdleWatch::default();
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             let newest = *epoch.borrow_and_update();
             self.clear_left_behind().await;
-            if let Some(topology) = self.member.topology()
-                && idle.is_due(&self.member.node, newest)
+            if let Some(topology) = self.service.knowledge.topology()
+                && idle.is_due(&self.service.node, newest)
             {
                 self.apply_topology(&topology).await;
             }
-            let mut stopping = self.member.lifetime.stopping.subscribe();
+            let mut stopping = self.service.lifetime.stopping.subscribe();
             tokio::select! {
                 biased;
                 _ = epoch.changed() => {}
@@ -96,17 +96,17 @@ impl ReplicaMaintainer {
     }
 
     async fn apply_topology(&self, topology: &Topology) {
-        if !self.member.node.groups().iter().any(is_stopped) {
-            self.member.health.is_disk_full.store(false, Ordering::Relaxed);
+        if !self.service.node.groups().iter().any(is_stopped) {
+            self.service.health.is_disk_full.store(false, Ordering::Relaxed);
         }
         for (shard, _) in topology.groups() {
-            let wanted = names(topology, shard, self.member.id());
-            let served = self.member.context.shards.of(shard).group();
+            let wanted = names(topology, shard, self.service.knowledge.id());
+            let served = self.service.context.shards.of(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
                 // The group may have no replica to serve and still exist: it is kept as an outdated
                 // copy, or the disk was too full to drop it.
-                (false, _) if self.member.node.group(shard).is_ok() => {
+                (false, _) if self.service.node.group(shard).is_ok() => {
                     self.drop_replica(shard).await
                 }
                 (_, Some(group)) if is_stopped(&group) => self.reopen(shard).await,
@@ -119,69 +119,80 @@ impl ReplicaMaintainer {
     }
 
     async fn create_replica(&self, shard: ShardId) -> Result<(), NodeError> {
-        if self.member.node.group(shard).is_err()
-            && !self.member.data.shards().contains(&shard)
-            && !splitting::covers(&self.member, shard)
+        if self.service.node.group(shard).is_err()
+            && !self.service.data.shards().contains(&shard)
+            && !splitting::covers(&self.service, shard)
         {
             // Keys of an earlier replica. This takes a while, so no lock is held.
             self.clear(shard).await?;
         }
-        let _keeping = self.member.replica_changes.lock().await;
-        if !self.member.topology().is_some_and(|newest| names(&newest, shard, self.member.id())) {
+        let _keeping = self.service.lock_changes().await;
+        if !self
+            .service
+            .knowledge
+            .topology()
+            .is_some_and(|newest| names(&newest, shard, self.service.knowledge.id()))
+        {
             return Ok(());
         }
-        if splitting::covers(&self.member, shard) {
+        if splitting::covers(&self.service, shard) {
             // The replica here that has the keys will apply the split, from its log or a snapshot.
             return Ok(());
         }
-        let group = match self.member.node.group(shard) {
+        let group = match self.service.node.group(shard) {
             // It was not dropped before. Its log and its keys belong together.
             Ok(group) => group,
             // If there is a log already, a split has just created it, with all its keys.
-            Err(_) => self.member.node.create_group(shard).await?,
+            Err(_) => self.service.node.create_group(shard).await?,
         };
         self.sync().await?;
         // Only now: an identity file that says so, beside a store without replicas, means that the
         // store was lost.
-        self.member.note_replicas()?;
-        self.member.follow_group(&group);
+        self.service.note_replicas()?;
+        self.service.follow_group(&group);
         tracing::info!(%shard, "replica created");
         Ok(())
     }
 
     async fn drop_replica(&self, shard: ShardId) -> Result<(), NodeError> {
-        let is_served = self.member.context.shards.of(shard).group().is_some();
-        if !is_served && outdated_copies::is_needed(&self.member, shard, None) {
-            let has_stopped = is_stopped(&self.member.node.group(shard)?);
+        let is_served = self.service.context.shards.of(shard).group().is_some();
+        if !is_served && outdated_copies::is_needed(&self.service, shard, None) {
+            let has_stopped = is_stopped(&self.service.node.group(shard)?);
             return if has_stopped { self.reopen(shard).await } else { Ok(()) };
         }
-        let Some(leader) =
-            self.member.leader_of(shard).filter(|leader| *leader != self.member.id())
+        let Some(leader) = self
+            .service
+            .knowledge
+            .leader_of(shard)
+            .filter(|leader| *leader != self.service.knowledge.id())
         else {
             return Ok(());
         };
         // From before the request on, this node promises no other node to keep the group.
-        let keeping = self.member.replica_changes.lock().await;
+        let keeping = self.service.lock_changes().await;
         let answer =
-            self.member.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
+            self.service.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
         let LeaderReport { voters, learners, changing: false, .. } = &*led else {
             return Ok(());
         };
-        let me = self.member.id().0;
-        let named =
-            self.member.topology().is_none_or(|newest| names(&newest, shard, self.member.id()));
+        let me = self.service.knowledge.id().0;
+        let named = self
+            .service
+            .knowledge
+            .topology()
+            .is_none_or(|newest| names(&newest, shard, self.service.knowledge.id()));
         if named || voters.is_empty() || voters.contains(&me) || learners.contains(&me) {
             return Ok(());
         }
-        self.member.context.shards.of(shard).set_group(None);
-        if outdated_copies::is_needed(&self.member, shard, Some(&led)) {
+        self.service.context.shards.of(shard).set_group(None);
+        if outdated_copies::is_needed(&self.service, shard, Some(&led)) {
             if is_served {
                 tracing::info!(%shard, "outdated replica kept until the shard has all its copies");
             }
             return Ok(());
         }
-        self.member.node.remove_group(shard).await?;
+        self.service.node.remove_group(shard).await?;
         drop(keeping);
         self.clear(shard).await?;
         tracing::info!(%shard, "replica dropped");
@@ -191,17 +202,17 @@ impl ReplicaMaintainer {
     /// Reopens a group that has stopped, if the reason may be gone: the disk was full, and has
     /// space now.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
-        if self.member.health.end_if_failed() == Liveness::Ending
-            || !self.member.health.has_disk_space()
+        if self.service.health.end_if_failed() == Liveness::Ending
+            || !self.service.health.has_disk_space()
             || !self.relapses.may_reopen(shard)
         {
             return Ok(());
         }
         // It may have stopped because of corruption.
-        self.member.corruption.repairs.look();
-        let _keeping = self.member.replica_changes.lock().await;
-        let group = self.member.node.reopen_group(shard).await?;
-        self.member.follow_group(&group);
+        self.service.corruption.repairs.look();
+        let _keeping = self.service.lock_changes().await;
+        let group = self.service.node.reopen_group(shard).await?;
+        self.service.follow_group(&group);
         tracing::warn!(%shard, "group had stopped; reopened");
         Ok(())
     }
@@ -210,7 +221,7 @@ impl ReplicaMaintainer {
     /// the keys of shards that were split off, if this replica received a snapshot from after the
     /// split.
     async fn clear_left_behind(&self) {
-        for shard in self.member.data.left_behind() {
+        for shard in self.service.data.left_behind() {
             match self.clear(shard).await {
                 Ok(()) => tracing::info!(%shard, "keys of a dropped replica removed"),
                 Err(error) => {
@@ -222,13 +233,13 @@ impl ReplicaMaintainer {
 
     /// Syncs the store.
     async fn sync(&self) -> Result<(), NodeError> {
-        let store = self.member.context.store.clone();
+        let store = self.service.context.store.clone();
         Ok(blocking("sync the store", move || store.sync()).await??)
     }
 
     /// Removes the keys of a shard that has no replica here.
     async fn clear(&self, shard: ShardId) -> Result<(), NodeError> {
-        let data = self.member.data.clone();
+        let data = self.service.data.clone();
         Ok(blocking("remove the keys of a shard", move || data.clear(shard)).await??)
     }
 }

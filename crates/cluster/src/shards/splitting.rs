@@ -16,7 +16,6 @@
 //! Nodes without a replica learn it from the topology.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,16 +24,16 @@ use aryavarth_replication::{
 };
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::Slots;
 use crate::error::NodeError;
 use crate::leadership::transfer::ClosedShard;
-use crate::member::Member;
-use crate::peers::requests::PeerRequestHandler;
-use crate::planted;
+use crate::local_shards::LocalShard;
+use crate::shards::service::ReplicaService;
+use crate::slots::{Slots, slots_of};
 use crate::tasks::spawn;
-use crate::{LocalShard, reserved};
+use crate::{planted, reserved};
 
 /// How long to wait for writes in flight.
 const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
@@ -46,14 +45,15 @@ const ELECTION: Duration = Duration::from_millis(60);
 
 /// Reports splits that the store applies: to the slots at once, and to the member as soon as it
 /// exists.
-pub(crate) fn listener(slots: &Arc<Slots>, questions: &Arc<PeerRequestHandler>) -> split::Listener {
-    let (slots, questions) = (Arc::clone(slots), Arc::clone(questions));
+pub(crate) fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
+    let slots = Arc::clone(slots);
+    let created = Arc::clone(created);
     Arc::new(move |into: &BTreeSet<ShardId>| {
         if !planted::split_is_not_noticed() {
             slots.open(into.iter().copied());
         }
         // There may be a replica to adopt, even if the slots were known before.
-        questions.member().into_iter().for_each(|member| member.split.notify_one());
+        created.notify_one();
     })
 }
 
@@ -70,33 +70,21 @@ pub(crate) fn extent(slots: &Arc<Slots>) -> split::Extent {
     })
 }
 
-/// The slots of a shard after `split_off` were split off it; `None` for the meta group.
-pub(crate) fn slots_of(
-    slots: &Slots,
-    shard: ShardId,
-    split_off: &BTreeSet<ShardId>,
-) -> Option<RangeInclusive<u16>> {
-    let now = slots.map().filter(|_| shard != META_GROUP)?;
-    let mut own = now.sharding().first();
-    [shard].iter().chain(split_off).for_each(|shard| _ = own.open(*shard));
-    own.slots_of(shard)
-}
-
 /// A shard that is barred until this is dropped.
 struct Bar {
-    member: Arc<Member>,
+    service: Arc<ReplicaService>,
     shard: ShardId,
 }
 
 impl Bar {
-    fn begin(member: &Arc<Member>, shard: ShardId) -> Bar {
-        let bar = Bar { member: Arc::clone(member), shard };
+    fn begin(service: &Arc<ReplicaService>, shard: ShardId) -> Bar {
+        let bar = Bar { service: Arc::clone(service), shard };
         bar.local().bar();
         bar
     }
 
     fn local(&self) -> &LocalShard {
-        self.member.context.shards.of(self.shard)
+        self.service.context.shards.of(self.shard)
     }
 }
 
@@ -108,38 +96,38 @@ impl Drop for Bar {
 
 /// The task that opens the groups of new shards.
 pub(crate) struct SplitAdopter {
-    member: Arc<Member>,
+    service: Arc<ReplicaService>,
 }
 
 impl SplitAdopter {
-    pub(crate) fn new(member: &Arc<Member>) -> SplitAdopter {
-        SplitAdopter { member: Arc::clone(member) }
+    pub(crate) fn new(service: &Arc<ReplicaService>) -> SplitAdopter {
+        SplitAdopter { service: Arc::clone(service) }
     }
 
     /// Adopts the replicas that splits create here.
     pub(crate) async fn run(self) {
-        while !self.member.lifetime.is_stopping() {
+        while !self.service.lifetime.is_stopping() {
             self.adopt().await;
-            let mut stopping = self.member.lifetime.stopping.subscribe();
+            let mut stopping = self.service.lifetime.stopping.subscribe();
             tokio::select! {
                 biased;
-                () = self.member.split.notified() => {}
+                () = self.service.split.notified() => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
     }
 
     async fn adopt(&self) {
-        let is_new = |shard: &ShardId| self.member.node.group(*shard).is_err();
-        if !self.member.data.shards().iter().any(is_new) {
+        let is_new = |shard: &ShardId| self.service.node.group(*shard).is_err();
+        if !self.service.data.shards().iter().any(is_new) {
             return;
         }
         // No replica may be dropped meanwhile, and created again by this.
-        let _keeping = self.member.replica_changes.lock().await;
-        for shard in self.member.data.shards().into_iter().filter(is_new) {
-            match self.member.node.create_group(shard).await {
+        let _keeping = self.service.lock_changes().await;
+        for shard in self.service.data.shards().into_iter().filter(is_new) {
+            match self.service.node.create_group(shard).await {
                 Ok(group) => {
-                    self.member.follow_group(&group);
+                    self.service.follow_group(&group);
                     tracing::info!(%shard, "replica created by a split");
                 }
                 Err(error) => tracing::error!(%shard, %error, "replica not opened"),
@@ -154,12 +142,12 @@ impl SplitAdopter {
 /// # Errors
 /// If the split could not begin, or if its outcome is still unknown.
 pub(crate) async fn split_group(
-    member: &Arc<Member>,
+    service: &Arc<ReplicaService>,
     group: &Group,
     into: ShardId,
     term: Term,
 ) -> Result<(), NodeError> {
-    let (shard, shards) = (group.shard(), Arc::clone(&member.context.shards));
+    let (shard, shards) = (group.shard(), Arc::clone(&service.context.shards));
     let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
     if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
         // Already split.
@@ -168,30 +156,30 @@ pub(crate) async fn split_group(
     let mut bars = None;
     if !planted::split_is_not_barred() {
         let closed = ClosedShard::new(Arc::clone(&shards), shard);
-        await_commits(member, shard).await?;
-        let bar = Bar::begin(member, shard);
+        await_commits(service, shard).await?;
+        let bar = Bar::begin(service, shard);
         // Writes that came before the bar.
-        await_commits(member, shard).await?;
+        await_commits(service, shard).await?;
         bars = Some((bar, closed));
     }
     let voters = voters(group);
-    let mut batch = split::effects(&member.context.store, shard, into, &voters)?;
-    if let Some(mark) = member.clocks.mark(shard)? {
+    let mut batch = split::effects(&service.context.store, shard, into, &voters)?;
+    if let Some(mark) = service.clocks.mark(shard)? {
         batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
     }
-    let records_changes = member.context.host.policy().records_changes;
-    if records_changes || reserved::has_changes_head(&member.context.store, shard)? {
+    let records_changes = service.context.host.policy().records_changes;
+    if records_changes || reserved::has_changes_head(&service.context.store, shard)? {
         // An empty head is the beginning of a change stream.
         batch.in_keyspace(CHANGES.number).set(changes_head(into), "");
     }
     let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
-    member.context.host.renew(shard);
+    service.context.host.renew(shard);
     let outcome = match proposed {
         Ok(_) => Ok(()),
         Err(error) if error.is_outcome_unknown() => {
-            let (member, group) = (Arc::clone(member), group.clone());
+            let (service, group) = (Arc::clone(service), group.clone());
             spawn(async move {
-                await_split(&member, &group, into, term).await;
+                await_split(&service, &group, into, term).await;
                 drop(bars);
             });
             return Err(error.into());
@@ -201,15 +189,15 @@ pub(crate) async fn split_group(
     drop(bars);
     if outcome.is_ok() {
         tracing::info!(%shard, %into, "shard split");
-        spawn(have_led(Arc::clone(&member.node), into));
+        spawn(have_led(Arc::clone(&service.node), into));
     }
     outcome
 }
 
 /// Waits until a shard has no writes in flight.
-async fn await_commits(member: &Member, shard: ShardId) -> Result<(), NodeError> {
-    let deadline = Instant::now() + member.timing().of(IN_FLIGHT_TIMEOUT);
-    while !member.context.host.is_quiet(shard) {
+async fn await_commits(service: &ReplicaService, shard: ShardId) -> Result<(), NodeError> {
+    let deadline = Instant::now() + service.knowledge.timing().of(IN_FLIGHT_TIMEOUT);
+    while !service.context.host.is_quiet(shard) {
         if Instant::now() >= deadline {
             return Err(NodeError::Later("writes in flight take too long".to_owned()));
         }
@@ -219,20 +207,20 @@ async fn await_commits(member: &Member, shard: ShardId) -> Result<(), NodeError>
 }
 
 /// Waits until the split is applied here, or until this node no longer leads in `term`.
-async fn await_split(member: &Member, group: &Group, into: ShardId, term: Term) {
+async fn await_split(service: &ReplicaService, group: &Group, into: ShardId, term: Term) {
     let mut leadership = group.leadership();
     let leads =
         |now: &aryavarth_replication::Leadership| now.role == Role::Leader && now.term == term;
     while leads(&leadership.borrow_and_update())
-        && !is_open(member, into)
-        && !member.lifetime.is_stopping()
+        && !is_open(service, into)
+        && !service.lifetime.is_stopping()
     {
         tokio::time::sleep(ELECTION).await;
     }
 }
 
-fn is_open(member: &Member, shard: ShardId) -> bool {
-    member.context.shards.slots().is_open(shard)
+fn is_open(service: &ReplicaService, shard: ShardId) -> bool {
+    service.context.shards.slots().is_open(shard)
 }
 
 /// Stands for election in the new shard: this node knows first that it exists. Otherwise an
@@ -251,19 +239,19 @@ async fn have_led(node: Arc<Node>, shard: ShardId) {
 
 /// Whether a replica here still has the keys of `shard`, because it has not applied the split
 /// yet.
-pub(crate) fn covers(member: &Member, shard: ShardId) -> bool {
-    let mut replicas = member.node.groups().into_iter().map(|group| group.shard());
-    replicas.any(|here| here != shard && covered_by(member, here).any(|it| it == shard))
+pub(crate) fn covers(service: &ReplicaService, shard: ShardId) -> bool {
+    let mut replicas = service.node.groups().into_iter().map(|group| group.shard());
+    replicas.any(|here| here != shard && covered_by(service, here).any(|it| it == shard))
 }
 
 /// The shards whose keys a replica here has: its own, and those that it may yet split off.
-pub(super) fn covered_by(member: &Member, here: ShardId) -> impl Iterator<Item = ShardId> {
-    let sharding = member.identity_file.lock().phase.sharding();
+pub(super) fn covered_by(service: &ReplicaService, here: ShardId) -> impl Iterator<Item = ShardId> {
+    let sharding = service.identity_file.lock().phase.sharding();
     let numbers = sharding.filter(|_| here != META_GROUP).and_then(|sharding| {
         let mut own = sharding.first();
         own.open(here);
         // The store may be ahead of the replicas.
-        member.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
+        service.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
         own.numbers_of(here)
     });
     numbers.into_iter().flatten()

@@ -9,15 +9,15 @@ use aryavarth_topology::{ClusterVersion, NodeId, Topology};
 use tokio::time::Instant;
 
 use super::{participants, progress};
+use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
+use crate::messages::{PeerRequest, PeerResponse, UpgradeOffer};
 use crate::meta_group::MetaGroup;
-use crate::node::NodeContext;
-use crate::peers::client::Peers;
-use crate::peers::messages::{PeerRequest, PeerResponse, UpgradeOffer};
+use crate::peers::Peers;
 use crate::status::Upgrade;
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Interval between two checks whether an upgrade is due.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,18 +9,16 @@
 //! | file | what |
 //! |---|---|
 //! | `finalization.rs` | the leader of the meta group raises the cluster version |
-//! | `version_file.rs` | `cluster.version`: keeps older releases out of a directory |
 //!
 //! # Invariant
 //! - The cluster version rises only after the directory of each node with a replica refuses older releases. So
 //!   no node ever receives a message or an entry that it does not understand.
 
 pub(crate) mod finalization;
-pub(crate) mod version_file;
 
 use aryavarth_topology::{NodeId, NodeState, Topology};
 
-use crate::peers::messages::Heartbeat;
+use crate::messages::Heartbeat;
 use crate::status::Upgrade;
 
 /// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns a node's last heartbeat,

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::sizes::Sizes;
+use crate::context::NodeContext;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
-use crate::node::NodeContext;
 use crate::tasks::blocking;
 
 /// Longest interval between two measurements of the load.

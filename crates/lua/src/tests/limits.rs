@@ -46,14 +46,14 @@ fn instructions_that_take_long_are_stopped() {
              while true do local x = {work} end"
         );
         let began = Instant::now();
-        let before = aryavarth_testkit::thread_cpu_time();
+        let before = aryavarth_os::process::thread_cpu_time();
         let (script, mut out) = (Script::new(body.as_bytes()).unwrap(), Vec::new());
         let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
         let host =
             &mut Echo { until: Some(began + Duration::from_millis(50)), ..Echo::new(1 << 20) };
         let outcome = interpreter().eval(&script, none.args().split_at(0), host, &mut reply);
         assert_eq!(outcome, Err(RunError::Stopped), "{work}");
-        let took = aryavarth_testkit::thread_cpu_time() - before;
+        let took = aryavarth_os::process::thread_cpu_time() - before;
         assert!(took < Duration::from_secs(2), "{work}: {took:?}");
     }
 }

@@ -115,7 +115,7 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let stopped = cluster.shards.groups().filter(|(_, group)| is_stopped(group)).count();
     if stopped > 0 {
         let member = cluster.member();
-        return Some(match member.is_some_and(|member| member.health.is_disk_full()) {
+        return Some(match member.is_some_and(|member| member.is_disk_full()) {
             true => format!("{stopped} replicas stopped; free space on its disk"),
             false => format!("{stopped} replicas stopped; see the log of this node"),
         });
@@ -128,7 +128,7 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
         .filter(|(_, group)| !cluster.is_led(group))
         .map(|(shard, _)| shard.to_string())
         .collect();
-    let behind = cluster.member().map_or(0, |member| member.health.replicas_behind());
+    let behind = cluster.member().map_or(0, |member| member.replicas_behind());
     let are_few = leaderless.len() <= MAX_NAMED;
     let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
     let advice = if has_majorities { String::new() } else { format!(": {LOST_MAJORITY_ADVICE}") };
@@ -149,7 +149,7 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
 
 pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
     let member = data.cluster.as_deref().and_then(Clustered::member);
-    if member.is_some_and(|member| member.health.is_disk_full()) {
+    if member.is_some_and(|member| member.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
     if data.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {

@@ -58,7 +58,7 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
             }
         }
         if let Some(member) = server.cluster.as_deref().and_then(|cluster| cluster.member()) {
-            member.health.report_backup_problem(server.backups.problem(&server.config.current()));
+            member.report_backup_problem(server.backups.problem(&server.config.current()));
         }
         if is_last {
             return;

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::{CLIENT_REQUESTS, Member, NodeError, Peers, reason_to_retry};
+use aryavarth_cluster::{CLIENT_REQUESTS, Member, NodeError, reason_to_retry};
 use aryavarth_connections::net::PeerReplies;
 use aryavarth_replication::{Error, Timeout};
 use aryavarth_resp::Protocol;
@@ -94,19 +94,17 @@ async fn forward_within(
 }
 
 /// Sends requests of this node itself to another node. Returns whether it has answered.
-pub(super) async fn send_own(peers: &Peers, node: NodeId, requests: Vec<u8>) -> bool {
+pub(super) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -> bool {
     let own = ForwardedRequests::of_node(Database::FIRST, Harm::Twice, requests);
-    peers.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
+    member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
 /// Asks a node to end the waits of the commands that this node has forwarded. Each gets its reply,
 /// whereas a dropped request could lose an element that was just popped.
 pub(crate) async fn recall_waiting(member: &Member, node: NodeId) {
     // The caller repeats it.
-    let _ = member
-        .peers
-        .pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT)
-        .await;
+    let _ =
+        member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
 }
 
 /// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
@@ -153,7 +151,6 @@ pub(super) async fn ask(
         Ok(answer_peer_requests(server, leader, &body[1..]).await)
     } else {
         member
-            .peers
             .pass_on(leader, body.clone(), longest)
             .await
             .map(|it| peer_replies::count(&server.data.memory, it))

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aryavarth_cluster::{Clustered, Peers, tasks};
+use aryavarth_cluster::{Clustered, Member, tasks};
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
@@ -51,7 +51,7 @@ impl Relay {
             }
             queue.waiting.extend_from_slice(request);
             if !std::mem::replace(&mut queue.is_served, true) {
-                let serve = serve(Arc::clone(self), Arc::clone(&member.peers), node);
+                let serve = serve(Arc::clone(self), Arc::clone(member), node);
                 tasks::begin(&cluster.runtime, serve);
             }
         }
@@ -71,9 +71,9 @@ impl Relay {
     }
 }
 
-async fn serve(relay: Arc<Relay>, peers: Arc<Peers>, node: NodeId) {
+async fn serve(relay: Arc<Relay>, member: Arc<Member>, node: NodeId) {
     while let Some(requests) = relay.take(node) {
-        if !send_own(&peers, node, requests).await {
+        if !send_own(&member, node, requests).await {
             tracing::debug!(%node, "messages lost: the node does not answer");
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
+use aryavarth_os::process::thread_cpu_time;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::catalog::{Entry, IfExists};
@@ -131,7 +132,7 @@ impl LoadingHost {
     fn new() -> LoadingHost {
         LoadingHost {
             since: clock::monotonic(),
-            cpu_time_before: clock::thread_cpu_time(),
+            cpu_time_before: thread_cpu_time(),
             random: Random::default(),
         }
     }
@@ -153,7 +154,7 @@ impl Host for LoadingHost {
     fn check(&mut self) -> Verdict {
         // The monotonic clock is cheaper to read.
         let has_time = clock::monotonic().saturating_sub(self.since) < LOADING_TIME
-            || clock::thread_cpu_time().saturating_sub(self.cpu_time_before) < LOADING_TIME;
+            || thread_cpu_time().saturating_sub(self.cpu_time_before) < LOADING_TIME;
         if has_time { Verdict::Continue } else { Verdict::Stop }
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::{Clustered, NodeError, Peers, clock, tasks};
+use aryavarth_cluster::{Clustered, Member, NodeError, clock, tasks};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, Reachability};
 use axum::extract::State;
@@ -117,7 +117,7 @@ impl Copies {
         }
         let asked = self.nodes.iter_mut().map(|(id, other)| {
             let is_reachable = view.nodes.get(id).is_none_or(|it| *it == Reachability::Reachable);
-            other.refresh(&member.peers, *id, is_reachable)
+            other.refresh(member, *id, is_reachable)
         });
         join_all(asked.collect::<Vec<_>>()).await;
         self.fresh_until = clock::monotonic() + FRESH;
@@ -125,14 +125,14 @@ impl Copies {
 }
 
 impl Other {
-    async fn refresh(&mut self, peers: &Peers, node: NodeId, is_reachable: bool) {
+    async fn refresh(&mut self, member: &Member, node: NodeId, is_reachable: bool) {
         if !is_reachable {
             self.problem = Some("is unreachable");
             return;
         }
         // The clock of the node may have been ahead.
         let since = self.series.end().min(clock::wall().as_secs());
-        self.problem = match peers.measurements(node, since, TIMEOUT).await {
+        self.problem = match member.measurements(node, since, TIMEOUT).await {
             Ok(Some(encoded)) => self.series.extend(&encoded).err().map(|_| "runs another release"),
             Ok(None) => Some("records nothing: it is starting, or has no admin endpoint"),
             Err(NodeError::Refused(_)) => Some("runs another release"),

@@ -61,7 +61,7 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
 }
 
 fn of_clock(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
-    let Some(error) = cluster.member().and_then(|member| member.health.clock_error()) else {
+    let Some(error) = cluster.member().and_then(|member| member.clock_error()) else {
         return Ok(());
     };
     let mut family = page.describe(

@@ -113,7 +113,7 @@ impl Carrier {
     /// Returns when the link has failed.
     async fn carry(&self, surroundings: &Surroundings) {
         let outgoing = pipe::outgoing(Arc::clone(&self.link));
-        let opened = surroundings.member.peers.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
+        let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
         let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
         *self.last_message.lock() = clock::monotonic();
         self.is_open.store(true, Ordering::Release);

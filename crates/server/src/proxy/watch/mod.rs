@@ -90,7 +90,7 @@ pub(crate) fn release(server: &Server, ticket: Ticket) {
     let body = encode(&empty.under(Condition::Unchanged(ticket.number)));
     tasks::begin(&cluster.runtime, async move {
         // After a failure, the watch expires.
-        let _ = member.peers.pass_on(ticket.node, body.into(), ANSWER_TIMEOUT).await;
+        let _ = member.pass_on(ticket.node, body.into(), ANSWER_TIMEOUT).await;
     });
 }
 

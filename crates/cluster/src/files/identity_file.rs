@@ -1,0 +1,327 @@
+//! The identity file, `cluster.toml`: which node a directory belongs to.
+//!
+//! ```text
+//!  (none) ─ --init ─▶ founding ──────────────────▶ member ─ the store is corrupt ─▶ replacing
+//!     └──── --join ─▶ joining ─ admitted with an id ──▲ ◀──── admitted with a new id ────┘
+//! ```
+//!
+//! `CLUSTER INIT` leads from *joining* to *founding*.
+//!
+//! A member with a corrupt store that still opens stays a member until the other nodes allow it to
+//! leave. A node in the phase *replacing* never acts as the old node again.
+//!
+//! The file is replaced atomically: written to another file, synced, and renamed.
+//!
+//! # Invariants
+//! - The incarnation is on disk before any other node learns of it.
+//! - If the file says that the store has replicas and the store has none, the store was lost.
+
+use aryavarth_topology::{ClusterId, Incarnation, NodeId, ReplicationFactor, ShardCount, Sharding};
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+
+pub const FILE: &str = "cluster.toml";
+/// The newest supported format.
+const FORMAT: u32 = 2;
+/// The format for a cluster with a fixed number of shards.
+const FIXED: u32 = 1;
+const HEAD: &str =
+    "# Who this node is in its cluster. Written by the server; never copy it elsewhere.\n";
+
+/// The content of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdentityFile {
+    /// A random number that identifies the directory.
+    pub incarnation: Incarnation,
+    pub phase: Phase,
+}
+
+/// The phase of a directory on its way to being a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It asks to be admitted, or is about to.
+    Joining,
+    /// It founds a cluster, and has not finished.
+    Founding { cluster: ClusterId, shards: Sharding, factor: ReplicationFactor },
+    /// It belongs to a cluster.
+    Member { cluster: ClusterId, node: NodeId, shards: Sharding, replicas: StoreContent },
+    /// It was a member with a corrupt store, and becomes a new node, to which
+    /// `IdentityFile::incarnation` belongs.
+    Replacing {
+        cluster: ClusterId,
+        shards: Sharding,
+        /// The id of the old node.
+        former: NodeId,
+        /// The incarnation of the old node.
+        incarnation: Incarnation,
+        /// What the store of the old node held, in case it has to go on.
+        replicas: StoreContent,
+    },
+}
+
+/// Whether the store holds replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StoreContent {
+    /// Not yet.
+    Nothing,
+    /// It does, or did.
+    Replicas,
+    /// It does, and corruption hides some keys: the node needs a replacement.
+    #[serde(rename = "damaged")]
+    Corrupt,
+}
+
+/// The part of the file that all formats have.
+#[derive(Deserialize)]
+struct Numbered {
+    format: u32,
+}
+
+/// The file as it is written.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    format: u32,
+    phase: String,
+    incarnation: String,
+    cluster: Option<String>,
+    node: Option<u64>,
+    shards: Option<u16>,
+    /// Whether the cluster began with one shard, and `shards` is the maximum.
+    grows: Option<bool>,
+    factor: Option<u8>,
+    holds: Option<StoreContent>,
+    former_incarnation: Option<String>,
+}
+
+impl Phase {
+    /// How the cluster is divided into shards; `None` before it belongs to one.
+    pub fn sharding(&self) -> Option<Sharding> {
+        match self {
+            Phase::Joining => None,
+            Phase::Founding { shards, .. }
+            | Phase::Member { shards, .. }
+            | Phase::Replacing { shards, .. } => Some(*shards),
+        }
+    }
+}
+
+impl IdentityFile {
+    /// Reads the identity file, if there is one.
+    ///
+    /// # Errors
+    /// [`NodeError::IdentityFile`] if it cannot be read or is invalid.
+    pub fn read(data_dir: &DataDir) -> Result<Option<IdentityFile>, NodeError> {
+        let path = || data_dir.directory().join(FILE);
+        let wrong = |detail: String| NodeError::IdentityFile { path: path(), detail };
+        let Some(bytes) = data_dir.read(FILE)? else { return Ok(None) };
+        let text = String::from_utf8(bytes).map_err(|error| wrong(error.to_string()))?;
+        let Numbered { format } =
+            toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+        if format > FORMAT {
+            return Err(wrong(format!(
+                "format {format} was written by a newer release: use that release"
+            )));
+        }
+        let written: Written = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+        written.identity_file().map(Some).ok_or_else(|| {
+            wrong(
+                "it contradicts itself: restore it, or move the directory away and join again"
+                    .into(),
+            )
+        })
+    }
+
+    /// Replaces the identity file durably. On an error, the old one is still there.
+    pub fn write(&self, data_dir: &DataDir) -> Result<(), NodeError> {
+        let text =
+            toml::to_string(&Written::of(self)).map_err(|error| NodeError::IdentityFile {
+                path: data_dir.directory().join(FILE),
+                detail: error.to_string(),
+            })?;
+        data_dir.replace(FILE, [HEAD, &text].concat().as_bytes())
+    }
+
+    /// A new identity with a random incarnation.
+    pub fn draw(data_dir: &DataDir, phase: Phase) -> IdentityFile {
+        IdentityFile { incarnation: Incarnation(data_dir.draw()), phase }
+    }
+}
+
+impl Written {
+    fn of(identity_file: &IdentityFile) -> Written {
+        let mut written = Written {
+            format: FIXED,
+            phase: "joining".to_owned(),
+            incarnation: identity_file.incarnation.to_string(),
+            cluster: None,
+            node: None,
+            shards: None,
+            grows: None,
+            factor: None,
+            holds: None,
+            former_incarnation: None,
+        };
+        match identity_file.phase {
+            Phase::Joining => {}
+            Phase::Founding { cluster, shards, factor } => {
+                written.phase = "founding".to_owned();
+                written.cluster = Some(cluster.to_string());
+                written.set_sharding(shards);
+                written.factor = Some(factor.get());
+            }
+            Phase::Member { cluster, node, shards, replicas } => {
+                written.phase = "member".to_owned();
+                written.cluster = Some(cluster.to_string());
+                written.node = Some(node.0);
+                written.set_sharding(shards);
+                written.holds = Some(replicas);
+            }
+            Phase::Replacing { cluster, shards, former, incarnation, replicas } => {
+                written.phase = "replacing".to_owned();
+                written.cluster = Some(cluster.to_string());
+                written.node = Some(former.0);
+                written.set_sharding(shards);
+                written.former_incarnation = Some(incarnation.to_string());
+                written.holds = Some(replicas);
+            }
+        }
+        written
+    }
+
+    fn set_sharding(&mut self, sharding: Sharding) {
+        self.shards = Some(sharding.most().get());
+        if let Sharding::Growing(_) = sharding {
+            self.format = FORMAT;
+            self.grows = Some(true);
+        }
+    }
+
+    fn sharding(&self) -> Option<Sharding> {
+        let most = ShardCount::new(self.shards?).ok()?;
+        Some(match self.grows {
+            Some(true) => Sharding::Growing(most),
+            _ => Sharding::Fixed(most),
+        })
+    }
+
+    fn identity_file(&self) -> Option<IdentityFile> {
+        let number = |text: &str| u64::from_str_radix(text, 16).ok();
+        let cluster = || Some(ClusterId(number(self.cluster.as_deref()?)?));
+        let node = || Some(NodeId(self.node.filter(|node| *node > 0)?));
+        let phase = match self.phase.as_str() {
+            "joining" => Phase::Joining,
+            "founding" => Phase::Founding {
+                cluster: cluster()?,
+                shards: self.sharding()?,
+                factor: ReplicationFactor::new(self.factor?).ok()?,
+            },
+            "member" => Phase::Member {
+                cluster: cluster()?,
+                node: node()?,
+                shards: self.sharding()?,
+                replicas: self.holds?,
+            },
+            "replacing" => Phase::Replacing {
+                cluster: cluster()?,
+                shards: self.sharding()?,
+                former: node()?,
+                incarnation: Incarnation(number(self.former_incarnation.as_deref()?)?),
+                replicas: self.holds?,
+            },
+            _ => return None,
+        };
+        Some(IdentityFile { incarnation: Incarnation(number(&self.incarnation)?), phase })
+    }
+}
+
+/// Refuses a directory that belongs to a node, for a server without a cluster.
+///
+/// # Errors
+/// [`NodeError::OfCluster`].
+pub fn refuse_directory_of_node(
+    data_dir: &DataDir,
+    store: &aryavarth::KvStore,
+) -> Result<(), NodeError> {
+    let is_node = IdentityFile::read(data_dir)?.is_some() || !store.replicated_shards().is_empty();
+    match is_node {
+        true => Err(NodeError::OfCluster { directory: data_dir.directory().to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Whether the identity file notes corruption that hides keys.
+pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
+    matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth::disk::sim::SimDisk;
+
+    use super::*;
+
+    fn data_dir() -> DataDir {
+        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        data_dir.disk().create_directory(data_dir.directory()).unwrap();
+        data_dir
+    }
+
+    fn identity_files() -> [IdentityFile; 7] {
+        let incarnation = Incarnation(0xfeed);
+        let (cluster, shards) = (ClusterId(7), Sharding::DEFAULT);
+        let fixed = Sharding::Fixed(ShardCount::new(16).unwrap());
+        let member = |replicas| Phase::Member { cluster, node: NodeId(3), shards, replicas };
+        [
+            Phase::Joining,
+            Phase::Founding { cluster, shards, factor: ReplicationFactor::Five },
+            Phase::Founding { cluster, shards: fixed, factor: ReplicationFactor::Five },
+            member(StoreContent::Nothing),
+            member(StoreContent::Replicas),
+            member(StoreContent::Corrupt),
+            Phase::Replacing {
+                cluster,
+                shards,
+                former: NodeId(3),
+                incarnation: Incarnation(0xfade),
+                replicas: StoreContent::Replicas,
+            },
+        ]
+        .map(|phase| IdentityFile { incarnation, phase })
+    }
+
+    #[test]
+    fn identity_files_are_read_back() {
+        let data_dir = data_dir();
+        assert_eq!(IdentityFile::read(&data_dir).unwrap(), None);
+        for identity_file in identity_files() {
+            identity_file.write(&data_dir).unwrap();
+            assert_eq!(IdentityFile::read(&data_dir).unwrap(), Some(identity_file));
+        }
+    }
+
+    #[test]
+    fn malformed_identity_files_are_refused_with_the_cause() {
+        let data_dir = data_dir();
+        for (text, why) in [
+            ("format = 3\nphase = \"joining\"\nfuture = 1", "newer release"),
+            ("format = 1\nphase = \"member\"\nincarnation = \"1\"", "contradicts itself"),
+            ("format = 1\nphase = \"retired\"\nincarnation = \"1\"", "contradicts itself"),
+            (
+                "format = 1\nphase = \"replacing\"\nincarnation = \"1\"\ncluster = \"7\"\nnode = 3\n\
+                 shards = 16\nformer_incarnation = \"2\"",
+                "move the directory away and join again",
+            ),
+            ("garbage", "expected"),
+        ] {
+            data_dir.replace(FILE, text.as_bytes()).unwrap();
+            let error = IdentityFile::read(&data_dir).unwrap_err().to_string();
+            assert!(error.contains(why) && error.contains(FILE), "{error}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The files that a node keeps beside its store.
+//!
+//! | file | what |
+//! |---|---|
+//! | `identity_file.rs` | `cluster.toml`: which node a directory belongs to |
+//! | `saved_topology.rs` | `cluster.topology`: where the other nodes were last |
+//! | `version_file.rs` | `cluster.version`: keeps older releases out of a directory |
+
+pub(crate) mod identity_file;
+pub(crate) mod saved_topology;
+pub(crate) mod version_file;

@@ -1,0 +1,386 @@
+//! The last heartbeat of each node. Detects two processes that claim to be the same node.
+//!
+//! ```text
+//!  process A, A, A ──▶ process B: a restart, or a copied directory?
+//!                        ├─ A is silent from now on ─▶ B is the node
+//!                        └─ A goes on               ─▶ B must end: A was first
+//! ```
+//!
+//! # Invariants
+//! - A heartbeat that arrives after a newer one of the same process changes nothing.
+//! - A process that was replaced by another one is never accepted again.
+//! - A report about a group is ignored if a newer membership of the group is known: the heartbeat
+//!   may have been sent before the change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aryavarth_topology::{NodeId, Reachability, ShardId};
+use tokio::time::Instant;
+
+use crate::messages::{Heartbeat, LeaderReport};
+
+/// Heartbeats that prove that the first process still runs, rather than that an old message was
+/// late.
+const ALIVE: u32 = 2;
+
+/// The last heartbeat of each node.
+#[derive(Debug, Default)]
+pub struct LastSeen {
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The newest membership of each group: the term of the leader, and the entry with the
+    /// membership. Leaders of other terms may know it by another entry.
+    memberships: BTreeMap<u16, (u64, Option<u64>)>,
+    /// Counts the changes of the reports, and of the health of nodes.
+    revision: u64,
+}
+
+#[derive(Debug)]
+struct NodeRecord {
+    heartbeat: Heartbeat,
+    /// The heartbeat that has brought the reports of groups; `None` if they have changed here.
+    led_as_in: Option<u64>,
+    at: Instant,
+    /// The start of the current series of heartbeats without a gap.
+    since: Instant,
+    /// How long the node was silent before that.
+    away: Duration,
+    /// Earlier processes of the node.
+    replaced: BTreeSet<u64>,
+    challenger: Option<Challenger>,
+}
+
+/// Another process that claims to be the node.
+#[derive(Debug)]
+struct Challenger {
+    run: u64,
+    since: Instant,
+    /// Its last heartbeat.
+    at: Instant,
+    /// Heartbeats of the first process since the other one appeared.
+    answers: u32,
+}
+
+/// What a heartbeat was recognized as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recorded {
+    /// The newest one of the node.
+    Newest,
+    /// Late, or of a process that may not be the node.
+    Ignored,
+    /// Another process is the node.
+    Impostor,
+}
+
+impl LastSeen {
+    /// Records a heartbeat. A node that is silent for `gap` counts as offline.
+    pub fn take(
+        &mut self,
+        node: NodeId,
+        mut heartbeat: Heartbeat,
+        now: Instant,
+        gap: Duration,
+    ) -> Recorded {
+        let before = self.nodes.get(&node).map(|record| &record.heartbeat);
+        let is_same = |it: &Heartbeat| it.run == heartbeat.run && it.health() == heartbeat.health();
+        if heartbeat.led_as_in.is_none() || !before.is_some_and(is_same) {
+            self.revision += 1;
+        }
+        heartbeat.led.retain(|led| self.note_membership(led));
+        let Some(record) = self.nodes.get_mut(&node) else {
+            self.nodes.insert(node, NodeRecord::new(heartbeat, now));
+            return Recorded::Newest;
+        };
+        if record.replaced.contains(&heartbeat.run) {
+            return Recorded::Impostor;
+        }
+        if record.heartbeat.run == heartbeat.run {
+            return record.go_on(heartbeat, now, gap);
+        }
+        let silent = now.duration_since(record.at);
+        match &mut record.challenger {
+            Some(challenger) if challenger.run == heartbeat.run => {
+                if challenger.answers >= ALIVE {
+                    return Recorded::Impostor;
+                }
+                if silent < gap && !record.heartbeat.leaving {
+                    challenger.at = now;
+                    return Recorded::Ignored;
+                }
+                record.replace(heartbeat, now);
+                Recorded::Newest
+            }
+            // The first process announced its end, or has been silent for long enough.
+            _ if silent >= gap || record.heartbeat.leaving => {
+                record.replace(heartbeat, now);
+                Recorded::Newest
+            }
+            _ => {
+                let run = heartbeat.run;
+                record.challenger = Some(Challenger { run, since: now, at: now, answers: 0 });
+                Recorded::Ignored
+            }
+        }
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The heartbeat of this process whose reports of groups are recorded.
+    pub fn led_as_in(&self, node: NodeId, run: u64) -> Option<u64> {
+        self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
+    }
+
+    /// Forgets all nodes for which `known` is false.
+    pub fn retain(&mut self, known: impl Fn(NodeId) -> bool) {
+        self.nodes.retain(|node, _| known(*node));
+    }
+
+    pub fn heartbeats(&self) -> impl Iterator<Item = (NodeId, &Heartbeat)> {
+        self.nodes.iter().map(|(node, record)| (*node, &record.heartbeat))
+    }
+
+    /// Records a newer report of a node about a group that it leads.
+    pub fn amend(&mut self, node: NodeId, newer: LeaderReport) {
+        if !self.note_membership(&newer) {
+            return;
+        }
+        let Some(record) = self.nodes.get_mut(&node) else { return };
+        (record.led_as_in, self.revision) = (None, self.revision + 1);
+        match record.heartbeat.led.iter_mut().find(|led| led.shard == newer.shard) {
+            Some(led) if led.term <= newer.term => *led = newer,
+            Some(_) => {}
+            None => record.heartbeat.led.push(newer),
+        }
+    }
+
+    /// Records the membership of a group. Returns false if a newer one is known.
+    fn note_membership(&mut self, led: &LeaderReport) -> bool {
+        let reported = (led.term, led.config);
+        let newest = self.memberships.entry(led.shard).or_default();
+        *newest = reported.max(*newest);
+        reported == *newest
+    }
+
+    /// Discards all reports about a group.
+    pub fn forget_group(&mut self, shard: u16) {
+        for record in self.nodes.values_mut() {
+            if record.heartbeat.led.extract_if(.., |led| led.shard == shard).count() > 0 {
+                (record.led_as_in, self.revision) = (None, self.revision + 1);
+            }
+        }
+    }
+
+    /// When a node was last seen, and since when without a gap.
+    pub fn times(&self, node: NodeId) -> Option<(Instant, Instant)> {
+        self.nodes.get(&node).map(|record| (record.at, record.since))
+    }
+
+    /// How long a node was silent before it returned.
+    pub fn away(&self, node: NodeId) -> Option<Duration> {
+        self.nodes.get(&node).map(|record| record.away)
+    }
+
+    /// Whether any process of a node was seen within `gap`, accepted or not, and is not about to
+    /// stop.
+    pub fn is_running(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
+        let Some(record) = self.nodes.get(&node) else { return false };
+        let is_recent = |at: Instant| now.duration_since(at) < gap;
+        let is_challenged = record.challenger.as_ref().is_some_and(|other| is_recent(other.at));
+        is_challenged || (is_recent(record.at) && !record.heartbeat.leaving)
+    }
+
+    /// Whether the first process of a node went on after another one had appeared, which runs on a
+    /// copy of the directory.
+    pub fn is_copied(&self, node: NodeId) -> bool {
+        let challenger = self.nodes.get(&node).and_then(|record| record.challenger.as_ref());
+        challenger.is_some_and(|challenger| challenger.answers >= ALIVE)
+    }
+
+    /// Whether a node was seen within `gap`.
+    pub fn is_recent(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
+        self.reachability(node, now, gap) == Reachability::Reachable
+    }
+
+    /// The last heartbeat of a node, if it came within `gap`.
+    pub fn recent_heartbeat(
+        &self,
+        node: NodeId,
+        now: Instant,
+        gap: Duration,
+    ) -> Option<&Heartbeat> {
+        self.nodes.get(&node).filter(|_| self.is_recent(node, now, gap)).map(|it| &it.heartbeat)
+    }
+
+    pub fn reachability(&self, node: NodeId, now: Instant, gap: Duration) -> Reachability {
+        match self.nodes.get(&node) {
+            Some(record) if now.duration_since(record.at) < gap => Reachability::Reachable,
+            _ => Reachability::Unreachable,
+        }
+    }
+}
+
+impl NodeRecord {
+    fn new(heartbeat: Heartbeat, now: Instant) -> NodeRecord {
+        NodeRecord {
+            led_as_in: heartbeat.led_as_in.is_none().then_some(heartbeat.number),
+            heartbeat,
+            at: now,
+            since: now,
+            away: Duration::ZERO,
+            replaced: BTreeSet::new(),
+            challenger: None,
+        }
+    }
+
+    fn go_on(&mut self, mut heartbeat: Heartbeat, now: Instant, gap: Duration) -> Recorded {
+        if heartbeat.number <= self.heartbeat.number {
+            return Recorded::Ignored;
+        }
+        if let Some(challenger) = &mut self.challenger {
+            challenger.answers += 1;
+            // After that long, they belong to another challenger.
+            if now.duration_since(challenger.since) > 20 * gap {
+                self.challenger = None;
+            }
+        }
+        if now.duration_since(self.at) >= gap {
+            (self.since, self.away) = (now, now.duration_since(self.at));
+        }
+        self.at = now;
+        match heartbeat.led_as_in {
+            Some(_) => heartbeat.led = std::mem::take(&mut self.heartbeat.led),
+            None => self.led_as_in = Some(heartbeat.number),
+        }
+        self.heartbeat = heartbeat;
+        Recorded::Newest
+    }
+
+    fn replace(&mut self, heartbeat: Heartbeat, now: Instant) {
+        self.replaced.insert(self.heartbeat.run);
+        let replaced = std::mem::take(&mut self.replaced);
+        let away = now.duration_since(self.at);
+        *self = NodeRecord { replaced, away, ..NodeRecord::new(heartbeat, now) };
+    }
+}
+
+/// The leaders of shards, by the heartbeats of nodes that answer.
+pub(crate) fn leaders<'n>(
+    heartbeats: impl IntoIterator<Item = (NodeId, &'n Heartbeat)>,
+    answers: impl Fn(NodeId) -> bool,
+) -> BTreeMap<ShardId, (NodeId, &'n LeaderReport)> {
+    let mut leaders: BTreeMap<ShardId, (NodeId, &LeaderReport)> = BTreeMap::new();
+    for (node, heartbeat) in heartbeats {
+        for led in heartbeat.led.iter().filter(|_| answers(node)) {
+            let shard = ShardId(led.shard);
+            if leaders.get(&shard).is_none_or(|(_, known)| known.term < led.term) {
+                leaders.insert(shard, (node, led));
+            }
+        }
+    }
+    leaders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(4);
+    const GAP: Duration = Duration::from_secs(2);
+
+    fn heartbeat(run: u64, number: u64) -> Heartbeat {
+        Heartbeat { run, number, ..Heartbeat::default() }
+    }
+
+    /// Records heartbeats, given as process and number, half a second apart.
+    fn receive(heartbeats: &[(u64, u64)]) -> Vec<Recorded> {
+        let mut last_seen = LastSeen::default();
+        let start = Instant::now();
+        let at = |index: usize| start + Duration::from_millis(500) * u32::try_from(index).unwrap();
+        let taken = heartbeats.iter().enumerate();
+        taken
+            .map(|(n, (run, number))| last_seen.take(NODE, heartbeat(*run, *number), at(n), GAP))
+            .collect()
+    }
+
+    #[test]
+    fn a_late_heartbeat_changes_nothing() {
+        use Recorded::*;
+        assert_eq!(
+            receive(&[(1, 1), (1, 3), (1, 2), (1, 3), (1, 4)]),
+            [Newest, Newest, Ignored, Ignored, Newest]
+        );
+    }
+
+    #[test]
+    fn late_heartbeats_of_the_previous_process_are_ignored() {
+        use Recorded::*;
+        let taken = receive(&[(1, 1), (2, 1), (1, 2), (2, 2), (2, 3), (2, 4), (2, 5), (1, 3)]);
+        assert_eq!(taken[..2], [Newest, Ignored]);
+        assert_eq!(taken[2], Newest);
+        assert_eq!(taken[6..], [Newest, Impostor]);
+    }
+
+    #[test]
+    fn of_two_processes_the_later_one_must_stop() {
+        use Recorded::*;
+        let taken = receive(&[(1, 1), (2, 1), (1, 2), (2, 2), (1, 3), (2, 3), (1, 4)]);
+        assert_eq!(taken[4..], [Newest, Impostor, Newest]);
+    }
+
+    #[test]
+    fn a_restart_is_distinguished_from_a_copy_once_the_first_process_goes_on() {
+        let mut last_seen = LastSeen::default();
+        let start = Instant::now();
+        last_seen.take(NODE, heartbeat(1, 1), start, GAP);
+        last_seen.take(NODE, heartbeat(2, 1), start + GAP / 2, GAP);
+        assert!(last_seen.is_running(NODE, start + GAP, GAP), "the second process runs");
+        assert!(!last_seen.is_running(NODE, start + GAP * 2, GAP));
+        last_seen.take(NODE, heartbeat(1, 2), start + GAP / 2, GAP);
+        assert!(!last_seen.is_copied(NODE), "this heartbeat may have been late");
+        last_seen.take(NODE, heartbeat(1, 3), start + GAP, GAP);
+        assert!(last_seen.is_copied(NODE));
+    }
+
+    #[test]
+    fn a_silent_node_is_unreachable_until_its_next_heartbeat() {
+        let mut last_seen = LastSeen::default();
+        let start = Instant::now();
+        last_seen.take(NODE, heartbeat(1, 1), start, GAP);
+        assert_eq!(last_seen.reachability(NODE, start + GAP / 2, GAP), Reachability::Reachable);
+        assert_eq!(last_seen.reachability(NODE, start + GAP, GAP), Reachability::Unreachable);
+        last_seen.take(NODE, heartbeat(1, 2), start + GAP, GAP);
+        assert_eq!(last_seen.times(NODE), Some((start + GAP, start + GAP)));
+        last_seen.take(NODE, heartbeat(1, 3), start + GAP * 3 / 2, GAP);
+        assert_eq!(last_seen.times(NODE), Some((start + GAP * 3 / 2, start + GAP)));
+    }
+
+    #[test]
+    fn reports_from_before_a_membership_change_are_ignored() {
+        let led = |term, config, voters: &[u64]| LeaderReport {
+            shard: 3,
+            term,
+            config: Some(config),
+            voters: voters.iter().copied().collect(),
+            ..LeaderReport::default()
+        };
+        let mut last_seen = LastSeen::default();
+        let start = Instant::now();
+        let say = |last_seen: &mut LastSeen, number, led| {
+            let heartbeat = Heartbeat { led: vec![led], ..heartbeat(1, number) };
+            last_seen.take(NODE, heartbeat, start, GAP);
+            let heartbeats = last_seen.heartbeats().flat_map(|(_, heartbeat)| &heartbeat.led);
+            heartbeats.map(|led| led.voters.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(say(&mut last_seen, 1, led(5, 20, &[1, 2, 3])), [[1, 2, 3].into()]);
+        last_seen.amend(NODE, led(5, 24, &[1, 3, 4]));
+        // Sent before the change.
+        assert!(say(&mut last_seen, 2, led(5, 20, &[1, 2, 3])).is_empty());
+        assert_eq!(say(&mut last_seen, 3, led(5, 24, &[1, 3, 4])), [[1, 3, 4].into()]);
+        // The next leader may know the same membership by another entry.
+        assert_eq!(say(&mut last_seen, 4, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);
+        last_seen.amend(NODE, led(5, 25, &[1, 2, 3]));
+        assert_eq!(say(&mut last_seen, 5, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);
+    }
+}

@@ -1,0 +1,86 @@
+//! Voters of the meta group pass on the heartbeats that another voter misses.
+//!
+//! ```text
+//!  node 3 ──✕──▶ node 1 ── "node 3 is overdue" ──▶ node 2 ◀── heartbeat ── node 3
+//!                       ◀── node 3's heartbeat ───
+//! ```
+//!
+//! So after one link is cut, the status still shows the shards of node 3 as led, and node 3 does not
+//! count as lost. The reconciler gives orders only to nodes whose own heartbeats arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aryavarth_topology::NodeId;
+use tokio::time::Instant;
+
+use crate::knowledge::{Known, votes_in_meta};
+use crate::messages::{Heartbeat, News};
+use crate::timeouts::FAILURE_TIMEOUT;
+
+/// The nodes whose heartbeats this node asks for. It asks before they count as unreachable.
+pub(crate) fn overdue(known: &Known, myself: NodeId) -> BTreeSet<u64> {
+    let (now, gap) = (Instant::now(), known.timing.of(FAILURE_TIMEOUT) / 2);
+    let topology = known.topology.iter().filter(|_| votes_in_meta(known, myself));
+    let nodes = topology.flat_map(|topology| topology.nodes().map(|node| node.id));
+    let is_overdue = |node: &NodeId| *node != myself && !known.last_seen.is_recent(*node, now, gap);
+    nodes.filter(is_overdue).map(|node| node.0).collect()
+}
+
+/// The nodes that are running, though their own heartbeats do not arrive.
+pub(crate) fn cut_off_from(known: &Known) -> BTreeSet<u64> {
+    let silent = known.silent_nodes.iter().filter(|node| is_recent(known, **node));
+    silent.map(|node| node.0).collect()
+}
+
+/// Whether `voter` reports that the heartbeats of `node` do not reach it.
+pub(crate) fn misses(known: &Known, voter: NodeId, node: NodeId) -> bool {
+    let gap = known.timing.of(FAILURE_TIMEOUT);
+    let heartbeat = known.last_seen.recent_heartbeat(voter, Instant::now(), gap);
+    heartbeat.is_some_and(|heartbeat| heartbeat.cut_off_from.contains(&node.0))
+}
+
+/// Adds the recent heartbeats of these nodes to an answer.
+pub(crate) fn offer(known: &Known, overdue: &BTreeSet<u64>, news: &mut News) {
+    let (now, gap) = (Instant::now(), known.timing.of(FAILURE_TIMEOUT) / 2);
+    for node in overdue.iter().copied().map(NodeId) {
+        let recent = known.last_seen.recent_heartbeat(node, now, gap);
+        if let Some((heartbeat, (at, _))) = recent.zip(known.last_seen.times(node)) {
+            news.heartbeats.push((node.0, heartbeat.clone()));
+            news.silent_ms.push((node.0, (now - at).as_millis() as u64));
+        }
+    }
+}
+
+/// Takes the heartbeats out of an answer.
+pub(crate) fn accept(known: &mut Known, news: &mut News) {
+    for ((node, heartbeat), (_, age)) in news.heartbeats.drain(..).zip(&news.silent_ms) {
+        let at = Instant::now().checked_sub(Duration::from_millis(*age));
+        let is_newer = |at: &Instant| known.relayed.get(&NodeId(node)).is_none_or(|it| it.1 < *at);
+        if let Some(at) = at.filter(is_newer) {
+            known.relayed.insert(NodeId(node), (heartbeat, at));
+        }
+    }
+    let Known { relayed, topology, last_seen, .. } = known;
+    relayed.retain(|node, (_, at)| {
+        topology.as_ref().is_some_and(|topology| topology.node(*node).is_some())
+            && last_seen.times(*node).is_none_or(|(direct, _)| direct < *at)
+    });
+}
+
+/// When any voter last received a heartbeat of this node, as far as known.
+pub(crate) fn last_seen_at(known: &Known, node: NodeId) -> Option<Instant> {
+    let direct = known.last_seen.times(node).map(|(at, _)| at);
+    direct.max(known.relayed.get(&node).map(|(_, at)| *at))
+}
+
+/// Whether any voter has received a heartbeat of this node recently.
+pub(crate) fn is_recent(known: &Known, node: NodeId) -> bool {
+    last_seen_at(known, node).is_some_and(|at| at.elapsed() < known.timing.of(FAILURE_TIMEOUT))
+}
+
+/// The newest heartbeat of each node.
+pub(crate) fn heartbeats(known: &Known) -> BTreeMap<NodeId, &Heartbeat> {
+    let newer = known.relayed.iter().filter(|(node, it)| last_seen_at(known, **node) == Some(it.1));
+    known.last_seen.heartbeats().chain(newer.map(|(node, it)| (*node, &it.0))).collect()
+}

@@ -1,0 +1,177 @@
+//! Finds new copies that make no progress, for example because the leader cannot connect to their
+//! node.
+//!
+//! ```text
+//!  reports of leaders ─▶ has the copy changed? ─ no, for 30 s ─▶ its move ends, and the node gets
+//!                                                                no copies for a minute
+//! ```
+//!
+//! Otherwise the move would stay for ever, and a shard has only one at a time: copies that are lost
+//! meanwhile could not be replaced.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aryavarth_replication::Timing;
+use aryavarth_topology::{NodeId, NodeSet, ShardId, Topology};
+use tokio::time::Instant;
+
+use crate::messages::LeaderReport;
+use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT};
+
+/// How long a copy may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same while its node answers the leader: it may sync a large snapshot.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the node then gets no new copies.
+const PENALTY: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct StalledCopies {
+    /// New copies, and since when they are in this state.
+    watched: BTreeMap<(ShardId, NodeId), (CopyState, Instant)>,
+    /// By node: its copy without progress, and when that was found.
+    found: BTreeMap<NodeId, (ShardId, Instant)>,
+}
+
+/// What changes while a copy makes progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CopyState {
+    is_learner: bool,
+    /// The last entry that it has.
+    matched: u64,
+    snapshot_bytes: Option<u64>,
+}
+
+impl StalledCopies {
+    /// Compares all new copies with their last state.
+    pub fn look(
+        &mut self,
+        topology: &Topology,
+        led: &BTreeMap<ShardId, (NodeId, &LeaderReport)>,
+        timing: Timing,
+        now: Instant,
+    ) {
+        let before = std::mem::take(&mut self.watched);
+        for (shard, group) in topology.groups() {
+            let added = group.running.iter().flat_map(|step| &step.add);
+            // Without a leader no copy makes progress.
+            let Some((_, led)) = led.get(&shard) else { continue };
+            for &node in added {
+                if led.voters.contains(&node.0) || led.caught_up.contains(&node.0) {
+                    self.found.remove(&node);
+                    continue;
+                }
+                let state = CopyState {
+                    is_learner: led.learners.contains(&node.0),
+                    matched: led.last.unwrap_or(0).saturating_sub(lag(led, node)),
+                    snapshot_bytes: led.snapshots.get(&node.0).copied(),
+                };
+                let known = before.get(&(shard, node)).filter(|(old, _)| *old == state);
+                let since = known.map_or(now, |(_, since)| *since);
+                self.watched.insert((shard, node), (state, since));
+                let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
+                    Duration::from_millis(*silence) < timing.of(FAILURE_TIMEOUT)
+                });
+                // A second for each mebibyte that would be copied again.
+                let worth = Duration::from_secs(state.snapshot_bytes.unwrap_or(0) >> 20);
+                let silent = worth.clamp(STALL_TIMEOUT, BUSY_TIMEOUT);
+                let timeout = if is_answering { BUSY_TIMEOUT } else { silent };
+                let timeout = timeout.max(timing.of(MAJORITY_TIMEOUT));
+                if now.duration_since(since) >= timeout && !self.is_excluded(node, now) {
+                    tracing::warn!(
+                        "node {node} made no progress with a new copy of shard {shard} for {timeout:?}: \
+                         the move ends, and the node gets no copies for {PENALTY:?}"
+                    );
+                    self.found.insert(node, (shard, now));
+                }
+            }
+        }
+        // Reported until a second attempt had time to fail.
+        self.found.retain(|_, (_, at)| now.duration_since(*at) < PENALTY + 2 * STALL_TIMEOUT);
+    }
+
+    fn is_excluded(&self, node: NodeId, now: Instant) -> bool {
+        self.found.get(&node).is_some_and(|(_, at)| now.duration_since(*at) < PENALTY)
+    }
+
+    /// The nodes that get no copies now.
+    pub fn excluded(&self, now: Instant) -> NodeSet {
+        self.found.keys().copied().filter(|node| self.is_excluded(*node, now)).collect()
+    }
+
+    /// The nodes whose last copy made no progress, with its shard.
+    pub fn nodes(&self) -> BTreeMap<NodeId, ShardId> {
+        self.found.iter().map(|(node, (shard, _))| (*node, *shard)).collect()
+    }
+}
+
+fn lag(led: &LeaderReport, node: NodeId) -> u64 {
+    led.lag.get(&node.0).copied().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_topology::{
+        Change, ClusterId, Incarnation, Move, NewNode, NodeState, ReplicationFactor, ShardCount,
+    };
+
+    use super::*;
+
+    const SHARD: ShardId = ShardId(1);
+    const NEW: NodeId = NodeId(2);
+
+    fn newcomer(id: u64) -> NewNode {
+        let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
+        let (client, peer) = (address(6379), address(16379));
+        NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
+    }
+
+    /// A node that gets its first copy.
+    fn moving() -> Topology {
+        let (shards, factor) = (ShardCount::new(1).unwrap(), ReplicationFactor::Three);
+        let mut topology = Topology::found(ClusterId(7), shards, factor, newcomer(1));
+        let step = Move { add: NodeSet::from([NEW]), remove: NodeSet::from([NodeId(1)]) };
+        for change in [
+            Change::AddNode(newcomer(2)),
+            Change::SetNodeState { node: NEW, state: NodeState::Active },
+            Change::BeginMove { shard: SHARD, step },
+        ] {
+            topology.apply(&change).unwrap();
+        }
+        topology
+    }
+
+    #[test]
+    fn a_copy_without_progress_excludes_its_node_for_a_while() {
+        let (topology, begun) = (moving(), Instant::now());
+        let mut copies = StalledCopies::default();
+        let mut look = |seconds: u64, report: &LeaderReport| {
+            let now = begun + Duration::from_secs(seconds);
+            copies.look(
+                &topology,
+                &BTreeMap::from([(SHARD, (NodeId(1), report))]),
+                Timing::default(),
+                now,
+            );
+            (copies.excluded(now).contains(&NEW), copies.nodes().get(&NEW) == Some(&SHARD))
+        };
+        let silent = LeaderReport { last: Some(9), ..LeaderReport::default() };
+        let sending = LeaderReport { snapshots: BTreeMap::from([(2, 1 << 20)]), ..silent.clone() };
+        assert_eq!(look(0, &silent), (false, false));
+        assert_eq!(look(29, &silent), (false, false));
+        assert_eq!(look(31, &sending), (false, false), "it has made progress");
+        assert_eq!(look(60, &sending), (false, false));
+        assert_eq!(look(61, &sending), (true, true));
+        assert_eq!(look(100, &silent), (true, true));
+        // It may try again, and its problem is still reported.
+        assert_eq!(look(122, &silent), (false, true));
+        assert_eq!(look(131, &silent), (true, true));
+        let done = LeaderReport { caught_up: [2].into(), ..silent.clone() };
+        assert_eq!(look(132, &done), (false, false));
+        // It answers, so it may be busy.
+        let busy = LeaderReport { silence_ms: BTreeMap::from([(2, 10)]), ..silent };
+        assert_eq!((look(200, &busy), look(499, &busy)), ((false, false), (false, false)));
+        assert_eq!(look(500, &busy), (true, true));
+    }
+}

@@ -1,0 +1,104 @@
+//! What this node reports on the groups that it leads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth::KvStore;
+use aryavarth_replication::{Error, Group, MemberRole, Node, SnapshotProgress, Timing, split};
+use aryavarth_topology::{NodeId, ShardId, Usages};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::error::NodeError;
+use crate::knowledge::Knowledge;
+use crate::leadership::fitness::MAX_LAG;
+use crate::leadership::transfer::Transfers;
+use crate::messages::LeaderReport;
+use crate::timeouts::FAILURE_TIMEOUT;
+
+pub(crate) struct LeaderReports {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    usages: Arc<Mutex<Usages>>,
+    transfers: Arc<Transfers>,
+}
+
+impl LeaderReports {
+    pub(crate) fn new(base: &Base, transfers: &Arc<Transfers>) -> LeaderReports {
+        LeaderReports {
+            context: base.context.clone(),
+            node: Arc::clone(&base.node),
+            knowledge: Arc::clone(&base.knowledge),
+            usages: Arc::clone(&base.usages),
+            transfers: Arc::clone(transfers),
+        }
+    }
+
+    /// The state of a group that this node leads.
+    pub(crate) fn of(&self, group: &Group) -> Option<LeaderReport> {
+        let mut led = led(group, &self.context.store, self.knowledge.timing())?;
+        led.usage = self.usages.lock().get(&group.shard()).copied();
+        led.avoided = self.avoided().into_iter().map(|node| node.0).collect();
+        Some(led)
+    }
+
+    /// The state of a group that this node leads.
+    pub(crate) fn of_shard(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
+        let group = self.node.group(shard)?;
+        self.of(&group).ok_or(Error::NotLeader { leader: None }.into())
+    }
+
+    /// The nodes that get no leadership from this one for now.
+    pub(crate) fn avoided(&self) -> BTreeSet<NodeId> {
+        self.transfers.fitness.failed_transfers.avoided(Instant::now())
+    }
+}
+
+fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
+    group.lease()?;
+    let status = group.status();
+    let mut led = LeaderReport {
+        shard: group.shard().0,
+        term: status.leadership.term.0,
+        changing: status.changing,
+        config: status.config.map(|id| id.index.0),
+        last: status.last.map(|last| last.0),
+        committed: status.committed.map(|id| id.index.0),
+        applied: status.applied.map(|id| id.index.0),
+        held: status.held(),
+        // If it cannot be read now, the next heartbeat has it.
+        split_off: split::split_off(store, group.shard())
+            .map(|shards| shards.iter().map(|shard| shard.0).collect())
+            .unwrap_or_default(),
+        ..LeaderReport::default()
+    };
+    for member in &status.members {
+        let node = member.node.0;
+        match member.role {
+            MemberRole::Voter => led.voters.insert(node),
+            MemberRole::Learner => led.learners.insert(node),
+        };
+        if member.node == group.node() {
+            led.caught_up.insert(node);
+            continue;
+        }
+        let behind = status.lag_of(member);
+        led.lag.insert(node, behind);
+        led.behind_ms.extend(member.behind.map(|delay| (node, delay.as_millis() as u64)));
+        if let Some(silent) = member.silent_for {
+            led.silence_ms.insert(node, silent.as_millis() as u64);
+        }
+        // A node with a full disk answers heartbeats, but its replicas do not answer.
+        let answers = member.silent_for.is_some_and(|silent| silent < timing.of(FAILURE_TIMEOUT));
+        if member.matched.is_some() && behind <= MAX_LAG && answers {
+            led.caught_up.insert(node);
+        }
+        if let Some(SnapshotProgress { bytes, .. }) = member.snapshot {
+            led.snapshots.insert(node, bytes);
+        }
+    }
+    Some(led)
+}

@@ -1,0 +1,123 @@
+//! Founding a cluster: the first node creates all groups, with the keys that its store already has.
+//!
+//! ```text
+//!  groups with this node as the only voter ─▶ each log is purged at its beginning
+//!      ─▶ the topology is written ─▶ the identity file says *member*
+//! ```
+//!
+//! The existing keys are in no Raft log. So each log is purged at its beginning: a new replica then
+//! needs a snapshot, which includes these keys. The purge also keeps elections safe: an empty replica on
+//! the founder never receives the first entry, which would make it the only voter again.
+//!
+//! Every step can be repeated. Until all are done, the identity file says *founding*, and the next
+//! start continues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::WriteBatch;
+use aryavarth_replication::{Basis, Identity};
+use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
+use aryavarth_topology::{Change, META_GROUP, NewNode, NodeId, ShardId, Topology};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use crate::context::NodeContext;
+use crate::error::NodeError;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::member::Member;
+use crate::meta_group::stored_topology;
+use crate::reserved;
+use crate::tasks::spawn;
+
+/// The id of the node that founds a cluster.
+pub(crate) const FIRST: NodeId = NodeId(1);
+/// How long a single voter may take to elect itself.
+const ELECTION: Duration = Duration::from_secs(30);
+
+impl Member {
+    /// Founds the cluster that the identity file describes. Returns the new identity file, and the
+    /// member.
+    pub(crate) async fn found(
+        context: NodeContext,
+        identity_file: IdentityFile,
+    ) -> Result<(IdentityFile, Arc<Member>), NodeError> {
+        let Phase::Founding { cluster, shards, factor } = identity_file.phase else {
+            return Err(NodeError::NoCluster);
+        };
+        context.shards.slots().set_sharding(shards);
+        let identity = Identity { cluster, node: FIRST, incarnation: identity_file.incarnation };
+        let phase =
+            Phase::Member { cluster, node: FIRST, shards, replicas: StoreContent::Replicas };
+        let member_file = IdentityFile { phase, ..identity_file };
+        let member = Member::assemble(context, member_file, identity, None).await?;
+        let found = |shard| {
+            let member = Arc::clone(&member);
+            spawn(async move { member.found_group(shard).await })
+        };
+        let founding: Vec<_> = shards.first().groups().map(found).collect();
+        for founded in founding {
+            founded.await.map_err(|error| NodeError::System {
+                operation: "found a shard",
+                detail: error.to_string(),
+            })??;
+        }
+        if stored_topology(&member.base.context.store)?.is_none() {
+            let options = &member.base.context.options;
+            let first = NewNode {
+                id: FIRST,
+                incarnation: identity_file.incarnation,
+                client: options.client.clone(),
+                peer: options.peer.to_string().parse()?,
+                zone: options.zone.clone(),
+            };
+            let mut topology = Topology::found(cluster, shards, factor, first);
+            topology.apply(&options.mode.change())?;
+            topology.apply(&options.newest_version.change())?;
+            // A single server has used the store.
+            if let Some(functions) = member.base.context.store.get(FUNCTIONS)? {
+                let (name, value) = (FUNCTIONS_SETTING.to_owned(), Some(BASE64.encode(functions)));
+                topology.apply(&Change::SetSetting { name, value })?;
+            }
+            member.write_first(topology).await?;
+        }
+        tracing::info!(%cluster, ?shards, "cluster founded");
+        Ok((member_file, member))
+    }
+
+    pub(super) async fn found_group(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
+        let group = match self.base.node.group(shard) {
+            Ok(group) => group,
+            Err(_) => self.base.node.create_group(shard).await?,
+        };
+        // Asks the log: a group that was just opened does not know its members yet.
+        if group.is_new() {
+            let address = self.base.context.options.peer.to_string();
+            group.initialize(&[(self.id(), address)]).await?;
+        }
+        let mut leadership = group.leadership();
+        let leads = leadership.wait_for(|leadership| leadership.ready);
+        let leads = tokio::time::timeout(ELECTION, leads).await;
+        let cannot = |detail: &str| NodeError::System {
+            operation: "lead a shard alone",
+            detail: detail.to_owned(),
+        };
+        leads.map_err(|_| cannot("it takes too long"))?.map_err(|_| cannot("its group stopped"))?;
+        if let Some(applied) = group.applied()
+            && group.status().purged.is_none()
+        {
+            group.purge(applied.index).await?;
+        }
+        self.replicas.follow_group(&group);
+        Ok(())
+    }
+
+    pub(super) async fn write_first(&self, topology: Topology) -> Result<(), NodeError> {
+        let group = self.base.node.group(META_GROUP)?;
+        let mut batch = WriteBatch::new();
+        batch.set(reserved::TOPOLOGY, topology.encode());
+        group.propose(Arc::new(batch), Basis::Anything).await?;
+        self.base.meta.note_topology(topology);
+        Ok(())
+    }
+}

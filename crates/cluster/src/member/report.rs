@@ -1,0 +1,198 @@
+//! `CLUSTER STATUS`: all nodes and shards, by their last heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_replication::Timeout;
+use aryavarth_topology::shared::ProfileGroup;
+use aryavarth_topology::{
+    META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology, Usage,
+};
+use tokio::time::timeout;
+
+use crate::error::NodeError;
+use crate::health::assessment::Evidence;
+use crate::health::profiles;
+use crate::heartbeat::receiver;
+use crate::knowledge::last_seen::leaders;
+use crate::member::Member;
+use crate::messages::{News, PeerRequest, PeerResponse};
+use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
+use crate::timeouts::PROMPT_TIMEOUT;
+use crate::upgrade;
+
+/// How long the status waits for the leader of the meta group.
+const OVERVIEW_TIMEOUT: Timeout = Timeout::from_secs(3);
+
+impl Member {
+    pub(crate) async fn status(&self) -> Result<ClusterStatus, NodeError> {
+        let topology = self.topology().ok_or(NodeError::NoCluster)?;
+        let news = overview(self, &topology).await;
+        let topology = match news.topology.as_deref().map(Topology::decode) {
+            Some(Ok(newer)) => Arc::new(newer),
+            _ => topology,
+        };
+        Ok(Report::of(&news, &topology, self).status())
+    }
+
+    /// The settings and users of the reachable nodes of a status.
+    pub(crate) async fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+        profiles::collect(&self.base.context.host, &self.base.peers, status).await
+    }
+}
+
+/// What the leader of the meta group knows. If it does not answer: what another voter knows, or this
+/// node.
+async fn overview(member: &Member, topology: &Topology) -> News {
+    let asked = timeout(
+        member.timing().of(OVERVIEW_TIMEOUT),
+        member.base.meta_client.ask(PeerRequest::Overview),
+    );
+    if let Ok(PeerResponse::News(news)) = asked.await {
+        return *news;
+    }
+    let voters = topology.replicas(META_GROUP).filter(|group| !group.voters.contains(&member.id()));
+    let other = voters.into_iter().flat_map(|group| &group.voters).find(|voter| {
+        member.leader_of(META_GROUP) != Some(**voter) && member.known().is_reachable(**voter)
+    });
+    if let Some(voter) = other
+        && let Ok(PeerResponse::News(news)) =
+            member.base.peers.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+    {
+        return *news;
+    }
+    receiver::overview(&member.heartbeat)
+}
+
+struct Report<'n> {
+    myself: NodeId,
+    evidence: Evidence<'n>,
+}
+
+impl<'n> Report<'n> {
+    fn of(news: &'n News, topology: &'n Topology, member: &Member) -> Report<'n> {
+        let node_reachability = news
+            .node_reachability
+            .iter()
+            .map(|(node, reachability)| (NodeId(*node), (*reachability).into()));
+        let node_reachability: BTreeMap<NodeId, Reachability> = node_reachability.collect();
+        let heartbeats = news.heartbeats.iter().map(|(node, heartbeat)| (NodeId(*node), heartbeat));
+        let answers = |node| {
+            node_reachability
+                .get(&node)
+                .is_none_or(|reachability| *reachability == Reachability::Reachable)
+        };
+        let led = leaders(heartbeats.clone(), answers);
+        let millis = Duration::from_millis;
+        let silent_for = news.silent_ms.iter().map(|(node, ms)| (NodeId(*node), millis(*ms)));
+        let leaderless = news.leaderless_ms.iter().map(|(it, ms)| (ShardId(*it), millis(*ms)));
+        let evidence = Evidence {
+            topology,
+            timing: member.timing(),
+            heartbeats: heartbeats.collect(),
+            silent_for: silent_for.collect(),
+            leaderless: leaderless.collect(),
+            led,
+            stalled: news
+                .stalled
+                .iter()
+                .map(|(it, shard)| (NodeId(*it), ShardId(*shard)))
+                .collect(),
+            node_reachability,
+        };
+        Report { myself: member.id(), evidence }
+    }
+
+    fn status(&self) -> ClusterStatus {
+        let Evidence { topology, heartbeats, .. } = &self.evidence;
+        let recent_heartbeat =
+            |node| heartbeats.get(&node).copied().filter(|_| self.evidence.is_reachable(node));
+        let shards: Vec<_> = topology.groups().map(|(id, group)| self.shard(id, group)).collect();
+        ClusterStatus {
+            cluster: topology.cluster().to_string(),
+            epoch: topology.epoch().0,
+            summary: self.evidence.summary(),
+            mode: topology.mode(),
+            cluster_version: topology.version(),
+            upgrade: upgrade::progress(topology, recent_heartbeat),
+            replication_factor: topology.replication_factor().get(),
+            meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
+            leader_zone: topology.leader_zone().map(|zone| zone.to_string()),
+            nodes: topology.nodes().map(|node| self.node(node, &shards)).collect(),
+            shards,
+            configuration: None,
+        }
+    }
+
+    fn node(&self, node: &Node, shards: &[ShardStatus]) -> NodeStatus {
+        let Evidence { topology, heartbeats, node_reachability, silent_for, led, .. } =
+            &self.evidence;
+        let heartbeat = heartbeats.get(&node.id);
+        let reachability =
+            node_reachability.get(&node.id).copied().unwrap_or(Reachability::Unreachable);
+        let silent = silent_for.get(&node.id).filter(|_| reachability != Reachability::Reachable);
+        let held = shards.iter().filter(|shard| shard.voters.contains(&node.id.0));
+        let leading = shards.iter().filter(|shard| shard.leader == Some(node.id.0));
+        NodeStatus {
+            id: node.id.0,
+            name: NodeName::of(topology.cluster(), node.id).to_string(),
+            client: node.client.to_string(),
+            peer: node.peer.to_string(),
+            zone: node.zone.as_ref().map(ToString::to_string),
+            state: node.state.to_string(),
+            sight: match reachability {
+                Reachability::Reachable => "reachable",
+                Reachability::Unreachable => "unreachable",
+                Reachability::Lost => "lost",
+            }
+            .to_owned(),
+            silent_seconds: silent.map(Duration::as_secs),
+            myself: node.id == self.myself,
+            shards: topology.groups_of(node.id).count(),
+            leads: led.values().filter(|(leader, _)| *leader == node.id).count(),
+            data_bytes: held.filter_map(|it| it.data_bytes).reduce(u64::saturating_add),
+            commands_per_second: leading
+                .filter_map(|it| it.commands_per_second)
+                .reduce(u64::saturating_add),
+            keys: heartbeat.map(|heartbeat| heartbeat.keys),
+            disk_bytes: heartbeat.map(|heartbeat| heartbeat.disk_bytes),
+            index_bytes: heartbeat.map(|heartbeat| heartbeat.index_bytes),
+            version: heartbeat.map(|heartbeat| heartbeat.version.clone()),
+            profile_digest: heartbeat
+                .filter(|_| reachability == Reachability::Reachable)
+                .and_then(|heartbeat| heartbeat.profile),
+        }
+    }
+
+    fn shard(&self, shard: ShardId, group: &Replicas) -> ShardStatus {
+        let led = self.evidence.led.get(&shard);
+        let slots = self.evidence.topology.shards().slots_of(shard);
+        let moving = group.running.as_ref().map(|step| Moving {
+            add: step.add.iter().map(|node| node.0).collect(),
+            remove: step.remove.iter().map(|node| node.0).collect(),
+        });
+        let is_current =
+            |usage: &Usage| usage.width == self.evidence.topology.shards().width(shard);
+        let usage = led.and_then(|(_, led)| led.usage).filter(is_current).unwrap_or_default();
+        ShardStatus {
+            shard: shard.0,
+            slots: slots.map(|slots| format!("{}-{}", slots.start(), slots.end())),
+            data_bytes: usage.bytes.map(|bytes| bytes.total),
+            commands_per_second: usage.load.map(|load| load.total),
+            leader: led.map(|(node, _)| node.0),
+            term: led.map(|(_, led)| led.term),
+            copies: self.evidence.copies(shard, group),
+            voters: group.voters.iter().map(|node| node.0).collect(),
+            learners: group.learners().map(|node| node.0).collect(),
+            moving: moving.unwrap_or_default(),
+            pinned: group.pinned.map(|node| node.0),
+            last: led.and_then(|(_, led)| led.last),
+            committed: led.and_then(|(_, led)| led.committed),
+            applied: led.and_then(|(_, led)| led.applied),
+            lag: led.map(|(_, led)| led.lag.clone()).unwrap_or_default(),
+            log_held: led.map(|(_, led)| led.held),
+            snapshot_bytes: led.map(|(_, led)| led.snapshots.clone()).unwrap_or_default(),
+        }
+    }
+}

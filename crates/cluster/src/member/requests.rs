@@ -1,0 +1,200 @@
+//! Passes each request of another node to the part that answers it.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use aryavarth_replication::{EntryId, Group, Incarnation, Messages, PeerHandler};
+use aryavarth_topology::{NodeId, ShardId};
+use bytes::Bytes;
+
+use crate::base::Base;
+use crate::error::NodeError;
+use crate::exclusion;
+use crate::heartbeat::receiver;
+use crate::host::Later;
+use crate::member::Member;
+use crate::membership::admission;
+use crate::messages::{
+    CLIENT_REQUESTS, PeerRequest, PeerResponse, decode, encode, reason, retry_later,
+};
+use crate::meta_client::Responder;
+use crate::placement::{admin_requests, orders};
+use crate::recovery::{fencing, survivor};
+use crate::repair::messages::{self as repair_messages, REPAIR_REQUEST};
+use crate::repair::replacement_request;
+
+/// Receives the requests of other nodes. They may arrive before the member exists that answers
+/// them.
+#[derive(Default)]
+pub(crate) struct PeerRequestHandler(OnceLock<Weak<Member>>);
+
+impl PeerRequestHandler {
+    /// Lets `member` answer from now on.
+    pub(crate) fn begin(&self, member: &Arc<Member>) {
+        // Called once.
+        let _ = self.0.set(Arc::downgrade(member));
+    }
+
+    fn member(&self) -> Option<Arc<Member>> {
+        self.0.get()?.upgrade()
+    }
+}
+
+impl PeerHandler for PeerRequestHandler {
+    fn answer(&self, from: NodeId, body: Bytes) -> Later<Bytes> {
+        let Some(member) = self.member() else {
+            return refuse("the node is starting");
+        };
+        if member.base.node.roster().is_excluded(from) {
+            return Box::pin(std::future::ready(exclusion::answer(from, &body)));
+        }
+        if body.first() == Some(&REPAIR_REQUEST) {
+            return repair_messages::answer(Arc::clone(&member.repair), body);
+        }
+        if body.first() == Some(&CLIENT_REQUESTS) {
+            return member.base.context.host.answer(from, body.slice(1..));
+        }
+        Box::pin(async move {
+            let answer = match decode(&body) {
+                Some(question) => member.answer(from, question).await,
+                None => {
+                    PeerResponse::Refused("this node does not understand: upgrade it".to_owned())
+                }
+            };
+            encode(&answer)
+        })
+    }
+
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+        self.member()?.base.context.host.accept_pipe(incoming)
+    }
+
+    fn answer_join_request(&self, incarnation: Incarnation, body: Bytes) -> Later<Bytes> {
+        let Some(member) = self.member() else { return refuse("the node is starting") };
+        Box::pin(async move {
+            let answer = match decode(&body) {
+                Some(PeerRequest::Join(applicant)) if applicant.incarnation == incarnation.0 => {
+                    match admission::check_authenticated(&member.base.context) {
+                        Ok(()) => member.base.meta_client.ask(PeerRequest::Join(applicant)).await,
+                        Err(error) => PeerResponse::Refused(error.to_string()),
+                    }
+                }
+                Some(PeerRequest::Progress(node)) => {
+                    PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
+                }
+                Some(PeerRequest::Recovered(notice)) => fencing::answer(&member.recovery, &notice)
+                    .await
+                    .unwrap_or_else(|error| decline(&error)),
+                _ => PeerResponse::Refused("a stranger may only ask to join".to_owned()),
+            };
+            encode(&answer)
+        })
+    }
+
+    fn note_contradiction(&self, shard: ShardId, entry: EntryId) {
+        // While the node starts, the leader tries again.
+        let Some(member) = self.member() else { return };
+        let directory = member.base.context.options.data_dir.directory().to_owned();
+        let (node, index) = (member.id(), entry.index.0);
+        member.base.context.host.shutdown(NodeError::Contradicted {
+            node,
+            shard,
+            index,
+            directory,
+        });
+    }
+
+    fn successor(&self, group: Group) -> Later<Option<NodeId>> {
+        let member = self.member();
+        Box::pin(async move { member?.transfers.fitness.successor(&group).await })
+    }
+}
+
+fn refuse(why: &str) -> Later<Bytes> {
+    Box::pin(std::future::ready(retry_later(why)))
+}
+
+impl Responder for Member {
+    fn respond(self: Arc<Self>, question: PeerRequest) -> Later<PeerResponse> {
+        Box::pin(async move { self.answer(self.id(), question).await })
+    }
+}
+
+impl Member {
+    async fn answer(&self, from: NodeId, question: PeerRequest) -> PeerResponse {
+        let answer = match question {
+            PeerRequest::Heartbeat(heartbeat) => {
+                return PeerResponse::News(Box::new(receiver::receive_heartbeat(
+                    &self.heartbeat,
+                    from,
+                    *heartbeat,
+                )));
+            }
+            PeerRequest::Waiting => Err(NodeError::Refused("this node has a cluster".to_owned())),
+            PeerRequest::Profile => return PeerResponse::Profile(self.base.context.host.profile()),
+            PeerRequest::Measurements(since) => {
+                return PeerResponse::Measurements(self.base.context.host.measurements(since));
+            }
+            PeerRequest::Health => return PeerResponse::Health(self.base.health.report()),
+            PeerRequest::Progress(node) => {
+                return PeerResponse::Progress(self.rollback.progress_of(NodeId(node)));
+            }
+            PeerRequest::Overview => {
+                return PeerResponse::News(Box::new(receiver::overview(&self.heartbeat)));
+            }
+            PeerRequest::Prepare { shard, epoch } => {
+                return orders::prepare(&self.placement, ShardId(shard), epoch).await;
+            }
+            PeerRequest::Members(shard) => self
+                .reports
+                .of_shard(ShardId(shard))
+                .map(|led| PeerResponse::Members(Box::new(led))),
+            PeerRequest::Join(applicant) => {
+                let Base { context, node, lifetime, knowledge, meta, .. } = &self.base;
+                let admission = admission::Admission { context, node, lifetime, knowledge, meta };
+                admission.admit(&applicant).await.map(PeerResponse::Welcome)
+            }
+            PeerRequest::Act(order) => {
+                orders::execute_order(&self.placement, order).await.map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Admin(request) => {
+                admin_requests::execute_admin_request(&self.placement, request)
+                    .await
+                    .map(|()| PeerResponse::Done)
+            }
+            PeerRequest::MayGo => {
+                replacement_request::allow_leave(&self.base.meta, &self.base.knowledge, from)
+                    .await
+                    .map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Stays => replacement_request::revoke_leave(&self.base.meta, from)
+                .await
+                .map(|()| PeerResponse::Done),
+            PeerRequest::RequireVersion(version) => {
+                self.finalizer.require(version).map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Adopt(encoded) => {
+                self.base.meta.adopt(&encoded).map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Recovery(request) => survivor::answer(&self.recovery, request).await,
+            PeerRequest::Recovered(notice) => fencing::answer(&self.recovery, &notice).await,
+            PeerRequest::ReadIndex(shard) => {
+                self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
+            }
+        };
+        answer.unwrap_or_else(|error| decline(&error))
+    }
+
+    async fn read_index(&self, shard: ShardId) -> Result<u64, NodeError> {
+        Ok(self.base.node.group(shard)?.read_index().await?.0)
+    }
+}
+
+/// The response for an error: whether a retry may help.
+fn decline(error: &NodeError) -> PeerResponse {
+    match error {
+        NodeError::Refused(_) | NodeError::Topology(_) | NodeError::NotNow { .. } => {
+            PeerResponse::Refused(error.to_string())
+        }
+        error => PeerResponse::Later(reason(error)),
+    }
+}

@@ -1,0 +1,254 @@
+//! The state of the cluster in `CLUSTER STATUS`, computed from heartbeats.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aryavarth_topology::{
+    Change, ClusterId, Incarnation, META_GROUP, Move, NewNode, NodeId, NodeState, Reachability,
+    ReplicationFactor, ShardCount, ShardId, Topology,
+};
+
+use crate::health::assessment::Evidence;
+use crate::knowledge::last_seen::leaders;
+use crate::messages::{Heartbeat, LeaderReport};
+use crate::status::{Condition, Missing, OutageReason, Summary};
+
+/// Three nodes and their reports. Node 1 leads the meta group and both shards.
+struct Reports {
+    topology: Topology,
+    heartbeats: BTreeMap<NodeId, Heartbeat>,
+    silent: BTreeMap<NodeId, Duration>,
+    leaderless: BTreeMap<ShardId, Duration>,
+}
+
+fn new_node(id: u64) -> NewNode {
+    NewNode {
+        id: NodeId(id),
+        incarnation: Incarnation(id),
+        client: format!("10.0.0.{id}:6379").parse().unwrap(),
+        peer: format!("10.0.0.{id}:16379").parse().unwrap(),
+        zone: None,
+    }
+}
+
+fn three() -> Reports {
+    let shards = ShardCount::new(2).unwrap();
+    let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, new_node(1));
+    for id in [2, 3] {
+        topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        let (node, state) = (NodeId(id), NodeState::Active);
+        topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    }
+    let voters = || (1..=3).map(NodeId).collect();
+    for shard in 0..=2 {
+        let shard = ShardId(shard);
+        topology.apply(&Change::AdoptVoters { shard, voters: voters() }).unwrap();
+    }
+    let led = |shard| LeaderReport {
+        shard,
+        term: 1,
+        voters: [1, 2, 3].into(),
+        ..LeaderReport::default()
+    };
+    let leader = Heartbeat { led: (0..=2).map(led).collect(), ..Heartbeat::default() };
+    let others = [2, 3].map(|id| (NodeId(id), Heartbeat::default()));
+    let heartbeats = others.into_iter().chain([(NodeId(1), leader)]).collect();
+    Reports { topology, heartbeats, silent: BTreeMap::new(), leaderless: BTreeMap::new() }
+}
+
+impl Reports {
+    fn evidence(&self) -> Evidence<'_> {
+        let reachability = |node: NodeId| match self.silent.contains_key(&node) {
+            true => Reachability::Unreachable,
+            false => Reachability::Reachable,
+        };
+        let heartbeats = || self.heartbeats.iter().map(|(node, heartbeat)| (*node, heartbeat));
+        Evidence {
+            topology: &self.topology,
+            timing: aryavarth_replication::Timing::default(),
+            heartbeats: heartbeats().collect(),
+            node_reachability: self
+                .topology
+                .nodes()
+                .map(|node| (node.id, reachability(node.id)))
+                .collect(),
+            silent_for: self.silent.clone(),
+            leaderless: self.leaderless.clone(),
+            led: leaders(heartbeats(), |node| reachability(node) == Reachability::Reachable),
+            stalled: BTreeMap::new(),
+        }
+    }
+
+    fn summary(&self) -> Summary {
+        self.evidence().summary()
+    }
+}
+
+fn said(summary: &Summary) -> String {
+    summary.problems.iter().map(|problem| format!("{}\n", problem.what)).collect()
+}
+
+#[test]
+fn a_node_that_gets_no_copies_is_a_problem() {
+    let seen = three();
+    let stalled = BTreeMap::from([(NodeId(3), ShardId(2))]);
+    let summary = Evidence { stalled, ..seen.evidence() }.summary();
+    assert!(said(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
+}
+
+#[test]
+fn a_running_move_is_no_problem() {
+    let mut seen = three();
+    assert_eq!(seen.summary(), Summary { state: Condition::Ok, ..Summary::default() });
+    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    let (node, state) = (NodeId(4), NodeState::Active);
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    let step = Move { add: [NodeId(4)].into(), remove: [NodeId(2)].into() };
+    seen.topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
+    let summary = seen.summary();
+    assert_eq!(
+        (summary.state, summary.to_string().as_str()),
+        (Condition::Ok, "ok, 1 move under way")
+    );
+}
+
+#[test]
+fn after_an_unreachable_node_the_other_copies_are_critical() {
+    let mut seen = three();
+    seen.silent.insert(NodeId(3), Duration::from_secs(12));
+    let summary = seen.summary();
+    assert_eq!((summary.state, &summary.outages[..]), (Condition::AtRisk, &[][..]));
+    assert_eq!(
+        said(&summary),
+        "node 3 (10.0.0.3:6379): unreachable for 12 s, 3 copies missing\n\
+         the loss of node 1 or 2 would stop shards meta 1 2\n"
+    );
+    let action = summary.problems[0].action.as_deref().unwrap();
+    assert!(action.contains("cluster remove 3 --lost"), "{action}");
+    let group = seen.topology.replicas(ShardId(1)).unwrap();
+    let copies = seen.evidence().copies(ShardId(1), group);
+    assert_eq!(
+        (copies.wanted, &copies.live[..], &copies.stops_without[..]),
+        (3, &[1, 2][..], &[1, 2][..])
+    );
+}
+
+#[test]
+fn each_advice_after_a_lost_majority_names_the_recovery() {
+    let mut seen = three();
+    seen.silent.extend([2, 3].map(|node| (NodeId(node), Duration::from_secs(12))));
+    let problems = seen.summary().problems;
+    let actions: Vec<String> = problems.into_iter().filter_map(|it| it.action).collect();
+    assert_eq!(actions.len(), 3, "{actions:?}");
+    assert!(actions.iter().all(|it| it.contains("`aryavarth cluster recover`")), "{actions:?}");
+}
+
+#[test]
+fn stopped_replicas_of_reachable_nodes_do_not_count() {
+    let mut seen = three();
+    let heartbeat = seen.heartbeats.get_mut(&NodeId(2)).unwrap();
+    heartbeat.stopped.insert(1, Missing::DiskFull);
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::AtRisk);
+    assert!(said(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
+    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, Missing::DiskFull);
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::Down);
+    assert_eq!(summary.outages[0].reason, OutageReason::NoMajority);
+    assert!(said(&summary).starts_with("shard 1 down: a majority of the copies is missing\n"));
+}
+
+#[test]
+fn a_node_that_stops_is_reported_at_once() {
+    let mut seen = three();
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): stopping\n");
+}
+
+#[test]
+fn a_slow_disk_is_reported() {
+    let mut seen = three();
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): disk slow, a sync takes 320 ms\n");
+}
+
+#[test]
+fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
+    let mut seen = three();
+    seen.leaderless.insert(META_GROUP, Duration::from_secs(1));
+    assert_eq!(seen.summary().state, Condition::Ok);
+    seen.leaderless.insert(META_GROUP, Duration::from_secs(3));
+    let summary = seen.summary();
+    assert_eq!(
+        (summary.state, summary.outages[0].reason),
+        (Condition::Down, OutageReason::NoLeader)
+    );
+}
+
+#[test]
+fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
+    let mut seen = three();
+    let (node, state) = (NodeId(3), NodeState::Gone);
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.silent.insert(node, Duration::from_secs(100));
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::AtRisk);
+    assert!(said(&summary).contains("removed, and no other node can hold its 3 copies"));
+    let action = summary.problems[0].action.as_deref().unwrap();
+    assert_eq!(action, "add a node (`serve --join`)", "a lower factor would drop a sound copy");
+}
+
+#[test]
+fn a_drain_that_waits_for_a_node_is_reported() {
+    let mut seen = three();
+    let drain = Change::SetNodeState { node: NodeId(3), state: NodeState::Draining };
+    seen.topology.apply(&drain).unwrap();
+    let summary = seen.summary();
+    assert_eq!(summary.state, Condition::Ok);
+    assert!(said(&summary).contains("drain waits"), "{summary:?}");
+    assert!(summary.problems[0].action.as_deref().unwrap().contains("cluster undrain 3"));
+}
+
+#[test]
+fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
+    let mut seen = three();
+    for id in [4, 5] {
+        seen.topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        let (node, state) = (NodeId(id), NodeState::Active);
+        seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    }
+    let voters = (1..=5).map(NodeId).collect();
+    seen.topology.apply(&Change::AdoptVoters { shard: META_GROUP, voters }).unwrap();
+    let leader = seen.heartbeats.get_mut(&NodeId(1)).unwrap();
+    leader.led[0].voters = (1..=5).collect();
+    let (node, state) = (NodeId(5), NodeState::Gone);
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.silent.insert(node, Duration::from_secs(100));
+    let summary = seen.summary();
+    assert_eq!(
+        said(&summary),
+        "node 5 (10.0.0.5:6379): removed, and the meta group keeps its place for another node\n"
+    );
+    let action = summary.problems[0].action.as_deref().unwrap();
+    assert!(action.contains("`aryavarth cluster remove 5 --lost`"), "{action}");
+    seen.topology.apply(&Change::note_leaving(node)).unwrap();
+    let summary = seen.summary();
+    assert!(said(&summary).contains("removed, 1 copy not replaced yet"), "{}", said(&summary));
+}
+
+#[test]
+fn no_action_is_needed_while_another_node_can_hold_the_copies_of_a_removed_one() {
+    let mut seen = three();
+    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    for (id, state) in [(4, NodeState::Active), (3, NodeState::Gone)] {
+        seen.topology.apply(&Change::SetNodeState { node: NodeId(id), state }).unwrap();
+    }
+    seen.silent.insert(NodeId(3), Duration::from_secs(100));
+    let summary = seen.summary();
+    assert!(said(&summary).contains("removed, 3 copies not replaced yet"), "{}", said(&summary));
+    assert!(summary.problems[0].action.as_deref().unwrap().starts_with("wait"));
+}

@@ -1,0 +1,155 @@
+//! An interrupted founding of a cluster is completed at the next start.
+
+use std::sync::Arc;
+
+use aryavarth_replication::Identity;
+use aryavarth_topology::{
+    ClusterId, NewNode, ReplicationFactor, ShardCount, ShardMap, Sharding, Topology,
+};
+
+use super::harness::{FakeHost, Place, SHARDS, await_stable, found, replicated};
+use super::world::World;
+use crate::context::NodeContext;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::member::Member;
+use crate::member::founding::FIRST;
+use crate::{Host, Start};
+
+/// The last step that was done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Interrupted {
+    IdentityFileWritten,
+    GroupsMade,
+    GroupsInitialized,
+    SomePurged,
+    AllPurged,
+    TopologyWritten,
+}
+
+const CLUSTER: ClusterId = ClusterId(0xF00D);
+
+/// Founds a cluster up to this step, and crashes.
+fn begin(place: &Place, until: Interrupted) {
+    let shards = ShardCount::new(SHARDS).unwrap();
+    let groups = ShardMap::from(shards).groups();
+    let shards = Sharding::Fixed(shards);
+    let phase = Phase::Founding { cluster: CLUSTER, shards, factor: ReplicationFactor::Three };
+    let identity_file = IdentityFile::draw(&place.data_dir(), phase);
+    identity_file.write(&place.data_dir()).unwrap();
+    if until == Interrupted::IdentityFileWritten {
+        return;
+    }
+    let store = place.open_store();
+    let host: Arc<dyn Host> = Arc::new(FakeHost { lost_after: None, ended: Default::default() });
+    let options = Arc::new(place.options());
+    let context = NodeContext {
+        options,
+        store: store.clone(),
+        shards: Arc::default(),
+        views: Arc::default(),
+        host,
+    };
+    context.shards.slots().set_sharding(shards);
+    let identity =
+        Identity { cluster: CLUSTER, node: FIRST, incarnation: identity_file.incarnation };
+    let phase =
+        Phase::Member { cluster: CLUSTER, node: FIRST, shards, replicas: StoreContent::Replicas };
+    let noted = IdentityFile { phase, ..identity_file };
+    let machine = place.world.new_host();
+    let address = place.peer.to_string();
+    let peer = place.peer.to_string().parse().unwrap();
+    let client = place.client.to_string().parse().unwrap();
+    place.world.run(&machine, async {
+        let member = Member::assemble(context, noted, identity, None).await.unwrap();
+        let half = groups.clone().take(2);
+        match until {
+            Interrupted::IdentityFileWritten
+            | Interrupted::GroupsMade
+            | Interrupted::GroupsInitialized => {
+                for shard in half {
+                    let group = member.base.node.create_group(shard).await.unwrap();
+                    if until == Interrupted::GroupsInitialized {
+                        group.initialize(&[(FIRST, address.clone())]).await.unwrap();
+                    }
+                }
+            }
+            Interrupted::SomePurged => {
+                for shard in half {
+                    member.found_group(shard).await.unwrap();
+                }
+            }
+            Interrupted::AllPurged | Interrupted::TopologyWritten => {
+                for shard in groups {
+                    member.found_group(shard).await.unwrap();
+                }
+            }
+        }
+        if until == Interrupted::TopologyWritten {
+            let incarnation = identity_file.incarnation;
+            let first = NewNode { id: FIRST, incarnation, client, peer, zone: None };
+            let factor = ReplicationFactor::Three;
+            let topology = Topology::found(CLUSTER, shards, factor, first);
+            member.write_first(topology).await.unwrap();
+        }
+    });
+    place.world.kill(&machine, place.peer);
+    store.close().unwrap();
+}
+
+#[test]
+fn an_interrupted_founding_is_completed_at_the_next_start() {
+    let world = World::new();
+    let _entered = world.enter();
+    let steps = [
+        Interrupted::IdentityFileWritten,
+        Interrupted::GroupsMade,
+        Interrupted::GroupsInitialized,
+        Interrupted::SomePurged,
+        Interrupted::AllPurged,
+        Interrupted::TopologyWritten,
+    ];
+    for (number, until) in steps.into_iter().enumerate() {
+        let mut place = Place::new(&world);
+        let standalone = place.open_store();
+        standalone.set("old", "1").unwrap();
+        standalone.close().unwrap();
+        begin(&place, until);
+        // With and without the request to found a cluster.
+        let start = match number % 3 {
+            0 => Start::Resume,
+            1 => found(),
+            _ => Start::Listed { nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()] },
+        };
+        place.start(start).unwrap_or_else(|error| panic!("{until:?}: {error}"));
+        await_stable(&[&place], 1, 1);
+        assert_eq!(place.running().topology().cluster(), CLUSTER, "{until:?}");
+        let identity_file = IdentityFile::read(&place.data_dir()).unwrap().unwrap();
+        assert!(matches!(identity_file.phase, Phase::Member { .. }), "{until:?}");
+        for (shard, group) in place.running().shards.groups() {
+            assert!(group.status().purged.is_some(), "{until:?} {shard}");
+        }
+        replicated(&[&place], "old", "1");
+    }
+}
+
+#[test]
+fn keys_from_before_an_interrupted_founding_are_replicated() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut place = Place::new(&world);
+    let standalone = place.open_store();
+    for number in 0..20 {
+        standalone.set(format!("old-{number}"), "1").unwrap();
+    }
+    standalone.close().unwrap();
+    begin(&place, Interrupted::SomePurged);
+    place.start(Start::Resume).unwrap();
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
+    second.join(&place);
+    third.join(&place);
+    await_stable(&[&place, &second, &third], 3, 3);
+    for number in 0..20 {
+        replicated(&[&place, &second, &third], &format!("old-{number}"), "1");
+    }
+}

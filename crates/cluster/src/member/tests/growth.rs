@@ -1,0 +1,274 @@
+//! A cluster grows when nodes join, and shrinks when operators remove them.
+
+use std::time::Duration;
+
+use aryavarth_topology::{
+    META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding,
+};
+
+use super::harness::{Place, await_stable, found, replicated, write};
+use super::world::World;
+use crate::Start;
+use crate::messages::AdminRequest;
+use crate::status::Condition;
+
+#[test]
+fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut first = Place::new(&world);
+    let standalone = first.open_store();
+    for number in 0..50 {
+        standalone.set(format!("old-{number}"), number.to_string()).unwrap();
+    }
+    standalone.close().unwrap();
+    first.start(found()).unwrap();
+    await_stable(&[&first], 1, 1);
+    write(&[&first], "alone", "1");
+
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
+    second.join(&first);
+    third.join(&second);
+    await_stable(&[&first, &second, &third], 3, 3);
+    write(&[&first, &second, &third], "three", "3");
+    for number in 0..50 {
+        replicated(&[&first, &second, &third], &format!("old-{number}"), &number.to_string());
+    }
+    replicated(&[&first, &second, &third], "alone", "1");
+
+    let mut fourth = Place::new(&world);
+    let mut fifth = Place::new(&world);
+    fourth.join(&third);
+    fifth.join(&first);
+    let all = [&first, &second, &third, &fourth, &fifth];
+    await_stable(&all, 3, 5);
+    for (key, value) in [("old-7", "7"), ("alone", "1"), ("three", "3")] {
+        replicated(&all, key, value);
+    }
+    world.eventually("all is well", || {
+        let status = fourth.running().run(fourth.running().node.collect_status()).unwrap();
+        ((status.nodes.len(), status.summary.state) == (5, Condition::Ok)).then_some(())
+    });
+
+    // A drained node stays in the cluster without replicas.
+    let drained = second.id();
+    fifth.running().request(AdminRequest::Drain(drained.0)).unwrap();
+    world.eventually("a drained node is empty", || {
+        let topology = first.running().topology();
+        let empty = topology.groups_of(drained).next().is_none();
+        (empty && second.running().shards.groups().next().is_none()).then_some(())
+    });
+    let keys = || second.running().store.len();
+    world.eventually("it holds no keys", || (keys() == 0).then_some(()));
+    assert_eq!(
+        first.running().topology().node(drained).unwrap().state,
+        NodeState::Draining,
+        "no operator wanted it removed"
+    );
+    // The same request again changes nothing.
+    let epoch = first.running().topology().epoch();
+    first.running().request(AdminRequest::Drain(drained.0)).unwrap();
+    assert_eq!(first.running().topology().epoch(), epoch);
+    // After a crash it is the same node, not one that has lost its log.
+    second.kill();
+    second.start(Start::Resume).unwrap();
+    // A removed node is notified, and stops.
+    third.running().request(AdminRequest::Remove(drained.0)).unwrap();
+    world.eventually("it is removed", || {
+        first.running().topology().node(drained).is_none().then_some(())
+    });
+    let why = world.eventually("it is notified", || second.running().ended());
+    assert!(why.contains("removed"), "{why}");
+    let rest = [&first, &third, &fourth, &fifth];
+    await_stable(&rest, 3, 3);
+    replicated(&rest, "old-7", "7");
+}
+
+#[test]
+fn a_lost_node_is_replaced() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
+    places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(4)));
+    places[0].start(found()).unwrap();
+    for joiner in 1..4 {
+        let (members, joiners) = places.split_at_mut(joiner);
+        joiners[0].join(&members[0]);
+    }
+    await_stable(&places.iter().collect::<Vec<_>>(), 3, 3);
+    write(&places.iter().collect::<Vec<_>>(), "k", "v");
+    let mut dead = places.remove(0);
+    let id = dead.id();
+    // It stops gracefully, and does not return in time.
+    dead.stop();
+    let rest: Vec<&Place> = places.iter().collect();
+    world.eventually("it is removed", || {
+        rest[0].running().topology().node(id).is_none().then_some(())
+    });
+    await_stable(&rest, 3, 3);
+    replicated(&rest, "k", "v");
+    // It returns too late.
+    dead.start(Start::Resume).unwrap();
+    let why = world.eventually("it is notified", || dead.running().ended());
+    assert!(why.contains("join again"), "{why}");
+}
+
+/// With three nodes no other node can take its place, so it is welcome even after hours.
+#[test]
+fn a_removed_node_without_a_replacement_may_return() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
+    places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(3)));
+    places[0].start(found()).unwrap();
+    for joiner in 1..3 {
+        let (members, joiners) = places.split_at_mut(joiner);
+        joiners[0].join(&members[0]);
+    }
+    await_stable(&places.iter().collect::<Vec<_>>(), 3, 3);
+    let mut away = places.remove(1);
+    let id = away.id();
+    away.kill();
+    let rest: Vec<&Place> = places.iter().collect();
+    let state = |place: &Place| place.running().topology().node(id).map(|node| node.state);
+    world.eventually("it is marked as gone", || {
+        (state(rest[0]) == Some(NodeState::Gone)).then_some(())
+    });
+    write(&rest, "k", "v");
+    away.start(Start::Resume).unwrap();
+    world.eventually("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
+    let all = [rest[0], rest[1], &away];
+    await_stable(&all, 3, 3);
+    replicated(&all, "k", "v");
+    assert_eq!(away.running().ended(), None);
+}
+
+#[test]
+fn concurrent_admin_requests_are_applied_one_after_the_other() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
+    places[0].start(found()).unwrap();
+    for joiner in 1..4 {
+        let (members, joiners) = places.split_at_mut(joiner);
+        joiners[0].join(&members[0]);
+    }
+    let all: Vec<&Place> = places.iter().collect();
+    await_stable(&all, 3, 3);
+    // Either of them can be drained, but not both.
+    let (one, other) = (all[2].id().0, all[3].id().0);
+    let first = all[0].running().node.send_admin_request(AdminRequest::Drain(one));
+    let second = all[1].running().node.send_admin_request(AdminRequest::Drain(other));
+    let (first, second) = all[0].running().run(futures_util::future::join(first, second));
+    let (refused, kept) = match (first, second) {
+        (Ok(()), Err(error)) => (error.to_string(), other),
+        (Err(error), Ok(())) => (error.to_string(), one),
+        both => panic!("{both:?}"),
+    };
+    assert!(refused.contains("each shard would have 1 copy instead of 3"), "{refused}");
+    let state = |node| all[0].running().topology().node(NodeId(node)).unwrap().state;
+    assert_eq!(state(kept), NodeState::Active);
+    // FORCE drains it all the same.
+    all[1].running().request(AdminRequest::DrainForced(kept)).unwrap();
+    world.eventually("both are empty", || {
+        let topology = all[0].running().topology();
+        let empty = |node| topology.groups_of(NodeId(node)).next().is_none();
+        (empty(one) && empty(other)).then_some(())
+    });
+}
+
+#[test]
+fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
+    places[0].start(found()).unwrap();
+    let member = places[0].peer.to_string();
+    for place in &mut places[1..] {
+        let waiting = place.start(Start::Resume).unwrap();
+        assert!(waiting.node.member().is_none());
+        waiting.run(async { waiting.node.meet(member.clone()) }).unwrap();
+        world.eventually("it is met", || waiting.node.member().map(|_| ()));
+    }
+    let all: Vec<&Place> = places.iter().collect();
+    await_stable(&all, 3, 3);
+    let to = all[2].id();
+    all[1].running().request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
+    let shards = all[0].running().topology().shards();
+    world.eventually("it leads all", || {
+        shards.shards().all(|shard| all[2].running().leads(shard)).then_some(())
+    });
+    all[0].running().request(AdminRequest::Rebalance).unwrap();
+    await_stable(&all, 3, 3);
+}
+
+/// The shards with data.
+fn shards(place: &Place) -> Vec<ShardId> {
+    let topology = place.running().topology();
+    topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP).collect()
+}
+
+#[test]
+fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut first = Place::new(&world);
+    let sharding = Sharding::Growing(ShardCount::new(8).unwrap());
+    first.start(Start::Found { shards: sharding, factor: ReplicationFactor::Three }).unwrap();
+    await_stable(&[&first], 1, 1);
+    let keys = || (0..60).map(|number| format!("key-{number}"));
+    keys().for_each(|key| write(&[&first], &key, "old"));
+    let mut second = Place::new(&world);
+    let mut third = Place::new(&world);
+    let mut fourth = Place::new(&world);
+    second.join(&first);
+    third.join(&first);
+    let three = [&first, &second, &third];
+    let are_two = |places: &[&Place]| {
+        places.iter().all(|place| shards(place) == [1, 5].map(ShardId)).then_some(())
+    };
+    world.eventually("there are two shards", || are_two(&three));
+    await_stable(&three, 3, 3);
+    keys().for_each(|key| replicated(&three, &key, "old"));
+    world.eventually(
+        "each node says that it has the clients' keys, and not how many are its own",
+        || {
+            let status = first.running().run(first.running().node.collect_status()).ok()?;
+            status.nodes.iter().all(|node| node.keys == Some(60)).then_some(())
+        },
+    );
+    keys().step_by(2).for_each(|key| write(&three, &key, "new"));
+
+    let mut three = [first, second, third];
+    three.iter_mut().for_each(Place::kill);
+    three.iter_mut().for_each(|place| _ = place.start(Start::Resume).unwrap());
+    fourth.join(&three[1]);
+    let all: Vec<&Place> = three.iter().chain([&fourth]).collect();
+    await_stable(&all, 3, 3);
+    are_two(&all).expect("a fourth node has a replica without another shard");
+    for (number, key) in keys().enumerate() {
+        replicated(&all, &key, if number % 2 == 0 { "new" } else { "old" });
+    }
+}
+
+#[test]
+fn a_transfer_continues_at_the_next_leader_of_the_meta_group() {
+    let world = World::new();
+    let _entered = world.enter();
+    let [mut first, mut second, mut third] = [(); 3].map(|()| Place::new(&world));
+    first.start(found()).unwrap();
+    second.join(&first);
+    third.join(&first);
+    let all = [&first, &second, &third];
+    await_stable(&all, 3, 3);
+    let leader = world.eventually("the meta group has a leader", || {
+        all.into_iter().find(|place| place.running().leads(META_GROUP))
+    });
+    let to = all.into_iter().map(Place::id).find(|id| *id != leader.id()).unwrap().0;
+    let request = || AdminRequest::Transfer { shard: Some(META_GROUP.0), to };
+    let transfer = || leader.running().node.send_admin_request(request());
+    // The second request waits for the first, which deposes the node that executes both.
+    let outcomes = leader.running().run(async { tokio::join!(transfer(), transfer()) });
+    assert!(matches!(outcomes, (Ok(()), Ok(()))), "{outcomes:?}");
+}

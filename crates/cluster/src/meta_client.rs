@@ -1,0 +1,113 @@
+//! Requests to the leader of the meta group, which may be this node.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use aryavarth_replication::Timeout;
+use aryavarth_topology::{META_GROUP, Topology};
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::host::Later;
+use crate::knowledge::Knowledge;
+use crate::messages::{PeerRequest, PeerResponse, reason};
+use crate::meta_group::MetaGroup;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::timeouts::MAJORITY_TIMEOUT;
+
+/// How long to look for the leader of the meta group.
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
+/// An operator's request outlasts this many leaders of the meta group.
+const MAX_LEADERS: usize = 4;
+/// Delay before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Answers the requests that this node sends to itself.
+pub(crate) trait Responder: Send + Sync {
+    fn respond(self: Arc<Self>, question: PeerRequest) -> Later<PeerResponse>;
+}
+
+pub(crate) struct MetaClient {
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+    meta: Arc<MetaGroup>,
+    heartbeats: Arc<Heartbeats>,
+    responder: OnceLock<Weak<dyn Responder>>,
+}
+
+impl MetaClient {
+    pub(crate) fn new(
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+        meta: &Arc<MetaGroup>,
+        heartbeats: &Arc<Heartbeats>,
+    ) -> MetaClient {
+        MetaClient {
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+            meta: Arc::clone(meta),
+            heartbeats: Arc::clone(heartbeats),
+            responder: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn set_responder(&self, responder: Weak<dyn Responder>) {
+        // Called once.
+        let _ = self.responder.set(responder);
+    }
+
+    /// Sends a request to the leader of the meta group, and follows leader changes.
+    pub(crate) async fn ask(&self, question: PeerRequest) -> PeerResponse {
+        let mut deadline = Instant::now() + self.knowledge.timing().of(LEADER_TIMEOUT);
+        let mut asked = BTreeSet::new();
+        loop {
+            let leader = self.knowledge.lock().leaders.get(&META_GROUP).copied();
+            let answer = self.ask_once(&question).await;
+            // A leader may work for long, and then fail. The search for the next one begins only now.
+            if matches!(question, PeerRequest::Admin(_))
+                && asked.len() < MAX_LEADERS
+                && asked.insert(leader)
+            {
+                deadline = Instant::now() + self.knowledge.timing().of(LEADER_TIMEOUT);
+            }
+            if !matches!(answer, PeerResponse::Later(_)) || Instant::now() >= deadline {
+                return answer;
+            }
+            self.heartbeats.now.notify_one();
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// The topology that the leader of the meta group knows. This node adopts it.
+    pub(crate) async fn fetch_topology(&self) -> Result<Arc<Topology>, NodeError> {
+        let news = match self.ask(PeerRequest::Overview).await {
+            PeerResponse::News(news) => news,
+            other => return Err(other.refusal()),
+        };
+        self.meta.adopt(&news.topology.ok_or(NodeError::NoCluster)?)?;
+        self.knowledge.topology().ok_or(NodeError::NoCluster)
+    }
+
+    async fn ask_once(&self, question: &PeerRequest) -> PeerResponse {
+        if self.meta.is_led_here() {
+            return self.ask_self(question.clone()).await;
+        }
+        match self.knowledge.leader_of(META_GROUP) {
+            Some(leader) if leader != self.knowledge.id() => {
+                let answer = self.peers.ask(leader, question, MAJORITY_TIMEOUT).await;
+                answer.unwrap_or_else(|error| PeerResponse::Later(reason(&error)))
+            }
+            _ => PeerResponse::Later(reason(&NodeError::NoLeader)),
+        }
+    }
+
+    /// Answers a request on this node, whether it leads or not.
+    pub(crate) async fn ask_self(&self, question: PeerRequest) -> PeerResponse {
+        match self.responder.get().and_then(Weak::upgrade) {
+            Some(responder) => responder.respond(question).await,
+            None => PeerResponse::Later("the node is stopping".to_owned()),
+        }
+    }
+}

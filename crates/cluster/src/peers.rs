@@ -1,0 +1,87 @@
+//! Sends requests to other nodes.
+
+use std::sync::Arc;
+
+use aryavarth_replication::{Messages, Node, Timeout};
+use aryavarth_topology::NodeId;
+use bytes::Bytes;
+
+use crate::error::NodeError;
+use crate::knowledge::Knowledge;
+use crate::messages::{PeerRequest, PeerResponse, decode, encode};
+
+/// Reaches the other nodes by their ids.
+pub(crate) struct Peers {
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+}
+
+impl Peers {
+    pub(crate) fn new(node: &Arc<Node>, knowledge: &Arc<Knowledge>) -> Peers {
+        Peers { node: Arc::clone(node), knowledge: Arc::clone(knowledge) }
+    }
+
+    pub(crate) fn own_id(&self) -> NodeId {
+        self.knowledge.id()
+    }
+
+    /// Sends a request to another node.
+    pub(crate) async fn ask(
+        &self,
+        node: NodeId,
+        question: &PeerRequest,
+        within: Timeout,
+    ) -> Result<PeerResponse, NodeError> {
+        let body = self.pass_on(node, encode(question), within).await?;
+        decode(&body).ok_or_else(|| {
+            NodeError::Refused("unknown answer: the other node may run another release".to_owned())
+        })
+    }
+
+    /// What [`Host::measurements`](crate::Host::measurements) returns on another node.
+    pub(crate) async fn measurements(
+        &self,
+        node: NodeId,
+        since: u64,
+        within: Timeout,
+    ) -> Result<Option<String>, NodeError> {
+        match self.ask(node, &PeerRequest::Measurements(since), within).await? {
+            PeerResponse::Measurements(encoded) => Ok(encoded),
+            other => Err(other.refusal()),
+        }
+    }
+
+    /// Sends bytes to a node, and waits for its answer.
+    pub(crate) async fn pass_on(
+        &self,
+        node: NodeId,
+        body: Bytes,
+        within: Timeout,
+    ) -> Result<Bytes, NodeError> {
+        Ok(self
+            .node
+            .forward(node, &self.address(node)?, body, self.knowledge.timing().of(within))
+            .await?)
+    }
+
+    /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
+    pub(crate) async fn open_pipe(
+        &self,
+        node: NodeId,
+        outgoing: Messages,
+        within: Timeout,
+    ) -> Result<Messages, NodeError> {
+        Ok(self
+            .node
+            .open_pipe(node, &self.address(node)?, outgoing, self.knowledge.timing().of(within))
+            .await?)
+    }
+
+    pub(crate) fn address(&self, node: NodeId) -> Result<String, NodeError> {
+        let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        let unknown = aryavarth_topology::Error::UnknownNode { node };
+        let noted = topology.node(node).map(|node| node.peer.to_string());
+        // A recovery also asks removed nodes.
+        Ok(noted.or_else(|| self.node.roster().address(node)).ok_or(unknown)?)
+    }
+}

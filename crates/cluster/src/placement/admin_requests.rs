@@ -1,0 +1,196 @@
+//! Requests of operators. Any node accepts them, and the leader of the meta group executes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_replication::Timeout;
+use aryavarth_topology::{
+    Change, META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
+};
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::membership::removal::{self, Copies};
+use crate::messages::{Action, AdminRequest, PeerRequest, PeerResponse};
+use crate::meta_client::MetaClient;
+use crate::meta_group::MetaGroup;
+use crate::placement::reconciler;
+use crate::placement::service::PlacementService;
+
+/// How long to try one transfer of leadership.
+const TRANSFER_TIMEOUT: Timeout = Timeout::from_secs(5);
+/// Delay before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Sends an operator's request to the leader of the meta group.
+pub(crate) async fn send_admin_request(
+    client: &MetaClient,
+    request: AdminRequest,
+) -> Result<(), NodeError> {
+    let AdminRequest::Transfer { shard: None, to } = request else {
+        return send(client, request).await;
+    };
+    // A request for each shard: each has its own timeouts, and a new leader repeats only one.
+    let topology = client.fetch_topology().await?;
+    let node = NodeId(to);
+    topology.node(node).ok_or(aryavarth_topology::Error::UnknownNode { node })?;
+    for (shard, group) in topology.groups() {
+        if shard != META_GROUP && group.voters.contains(&node) {
+            send(client, AdminRequest::Transfer { shard: Some(shard.0), to }).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send(client: &MetaClient, request: AdminRequest) -> Result<(), NodeError> {
+    match client.ask(PeerRequest::Admin(request)).await {
+        PeerResponse::Done => Ok(()),
+        other => Err(other.refusal()),
+    }
+}
+
+/// Executes an operator's request, as the leader of the meta group.
+pub(crate) async fn execute_admin_request(
+    service: &Arc<PlacementService>,
+    request: AdminRequest,
+) -> Result<(), NodeError> {
+    if !service.meta.is_led_here() {
+        return Err(NodeError::NoLeader);
+    }
+    let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
+    match request {
+        AdminRequest::Drain(node) => {
+            removal::drain(&service.meta, node, Copies::Keep).await?;
+            // It stays a member, even if it was to be removed before.
+            service.meta.log(&Change::forget_leaving(NodeId(node))).await
+        }
+        AdminRequest::DrainForced(node) => {
+            removal::drain(&service.meta, node, Copies::GiveUp).await?;
+            service.meta.log(&Change::forget_leaving(NodeId(node))).await
+        }
+        AdminRequest::Undrain(node) => {
+            service.meta.log(&Change::forget_leaving(NodeId(node))).await?;
+            removal::set_state(&service.meta, &topology, node, NodeState::Active).await
+        }
+        AdminRequest::Remove(node) => {
+            removal::remove(&service.meta, &topology, node, Copies::Keep).await
+        }
+        AdminRequest::RemoveForced(node) => {
+            removal::remove(&service.meta, &topology, node, Copies::GiveUp).await
+        }
+        AdminRequest::RemoveLost(node) => {
+            if service.knowledge.lock().is_reachable(NodeId(node)) {
+                return Err(NodeError::Refused(format!(
+                    "node {node} sent a heartbeat a moment ago, so it is not lost: remove it without LOST, or \
+                     stop it first; if it has just died, retry in some seconds"
+                )));
+            }
+            removal::set_state(&service.meta, &topology, node, NodeState::Gone).await?;
+            service.meta.log(&Change::note_leaving(NodeId(node))).await
+        }
+        AdminRequest::Transfer { shard, to } => {
+            let shard = shard.ok_or_else(|| NodeError::Refused("no shard is named".to_owned()))?;
+            pin_leader(service, &topology, ShardId(shard), NodeId(to)).await
+        }
+        AdminRequest::Failover { shard, from } => {
+            fail_over(service, &topology, ShardId(shard), NodeId(from)).await
+        }
+        AdminRequest::Rebalance => unpin(&service.meta, &topology).await,
+        AdminRequest::ReplicationFactor(factor) => {
+            let factor = ReplicationFactor::new(factor)?;
+            service.meta.log(&Change::SetReplicationFactor(factor)).await
+        }
+        AdminRequest::EnableSharding => service.meta.log(&Mode::Sharded.change()).await,
+        AdminRequest::Finalize => service.finalizer.finalize().await,
+        AdminRequest::SetSetting { name, old, new } => {
+            let replace = |topology: &Topology| {
+                if topology.settings().get(&name) != old.as_ref() {
+                    let why = format!("the cluster's `{name}` has changed meanwhile: try again");
+                    return Err(NodeError::Refused(why));
+                }
+                Ok(Change::SetSetting { name: name.clone(), value: new })
+            };
+            service.meta.change(replace).await.map(drop)
+        }
+    }
+}
+
+/// Transfers a shard, and keeps it there until the next rebalance.
+async fn pin_leader(
+    service: &Arc<PlacementService>,
+    topology: &Topology,
+    shard: ShardId,
+    to: NodeId,
+) -> Result<(), NodeError> {
+    topology.node(to).ok_or(aryavarth_topology::Error::UnknownNode { node: to })?;
+    if shard != META_GROUP {
+        service.meta.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
+    }
+    transfer_and_wait(service, shard, to).await
+}
+
+/// Orders a transfer, and waits until the node leads the shard.
+async fn transfer_and_wait(
+    service: &Arc<PlacementService>,
+    shard: ShardId,
+    to: NodeId,
+) -> Result<(), NodeError> {
+    let deadline = Instant::now() + service.knowledge.timing().of(TRANSFER_TIMEOUT);
+    loop {
+        let leader = service.knowledge.lock().leaders.get(&shard).copied();
+        let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
+        // Also if `to` leads: it refuses while an earlier order is taking the shard away from it.
+        let action = Action::Transfer { shard: shard.0, to: to.0 };
+        match reconciler::send_order(service, leader, term, None, action).await {
+            Ok(()) => return Ok(()),
+            // This node leads the meta group no more. The sender asks the next leader.
+            Err(NodeError::NoLeader) => return Err(NodeError::NoLeader),
+            Err(error) if Instant::now() >= deadline => return Err(error),
+            Err(error) => {
+                tracing::debug!(%shard, %to, %error, "node does not lead the shard yet")
+            }
+        }
+        service.heartbeats.now.notify_one();
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Orders a transfer to one active voter after the other. The leader refuses those that are unfit.
+async fn fail_over(
+    service: &Arc<PlacementService>,
+    topology: &Topology,
+    shard: ShardId,
+    from: NodeId,
+) -> Result<(), NodeError> {
+    let leader = service.knowledge.lock().leaders.get(&shard).copied();
+    let ((term, leader), group) =
+        leader.zip(topology.replicas(shard)).ok_or(NodeError::NoLeader)?;
+    if leader != from {
+        return Err(NodeError::Refused(format!("node {from} does not lead")));
+    }
+    let mut refusal = NodeError::Refused("no other active node has a vote".to_owned());
+    for to in group.voters.iter().copied().filter(|node| *node != leader) {
+        if topology.node(to).is_none_or(|node| node.state != NodeState::Active) {
+            continue;
+        }
+        if group.pinned.is_some() {
+            service.meta.log(&Change::PinLeader { shard, leader: None }).await?;
+        }
+        let action = Action::Transfer { shard: shard.0, to: to.0 };
+        match reconciler::send_order(service, leader, term, None, action).await {
+            Ok(()) => return Ok(()),
+            Err(error) => refusal = error,
+        }
+    }
+    Err(refusal)
+}
+
+async fn unpin(meta: &MetaGroup, topology: &Topology) -> Result<(), NodeError> {
+    for (shard, group) in topology.groups() {
+        if group.pinned.is_some() {
+            meta.log(&Change::PinLeader { shard, leader: None }).await?;
+        }
+    }
+    meta.reconcile_now.notify_one();
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! The parts of a member that give and execute orders.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth_replication::Node;
+use aryavarth_topology::ShardId;
+use parking_lot::Mutex;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::knowledge::Knowledge;
+use crate::leadership::reports::LeaderReports;
+use crate::leadership::transfer::Transfers;
+use crate::lifetime::Lifetime;
+use crate::meta_group::MetaGroup;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::shards::service::ReplicaService;
+use crate::upgrade::finalization::Finalizer;
+
+pub(crate) struct PlacementService {
+    pub(super) context: NodeContext,
+    pub(super) node: Arc<Node>,
+    pub(super) lifetime: Arc<Lifetime>,
+    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) meta: Arc<MetaGroup>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) transfers: Arc<Transfers>,
+    pub(super) reports: Arc<LeaderReports>,
+    pub(super) replicas: Arc<ReplicaService>,
+    pub(super) finalizer: Arc<Finalizer>,
+    /// Shards for which an order is being executed.
+    pub(super) acting: Mutex<BTreeSet<ShardId>>,
+}
+
+impl PlacementService {
+    pub(crate) fn new(
+        base: &Base,
+        transfers: &Arc<Transfers>,
+        reports: &Arc<LeaderReports>,
+        replicas: &Arc<ReplicaService>,
+        finalizer: &Arc<Finalizer>,
+    ) -> PlacementService {
+        PlacementService {
+            context: base.context.clone(),
+            node: Arc::clone(&base.node),
+            lifetime: Arc::clone(&base.lifetime),
+            knowledge: Arc::clone(&base.knowledge),
+            peers: Arc::clone(&base.peers),
+            meta: Arc::clone(&base.meta),
+            heartbeats: Arc::clone(&base.heartbeats),
+            transfers: Arc::clone(transfers),
+            reports: Arc::clone(reports),
+            replicas: Arc::clone(replicas),
+            finalizer: Arc::clone(finalizer),
+            acting: Mutex::default(),
+        }
+    }
+}

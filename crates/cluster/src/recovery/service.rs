@@ -1,0 +1,73 @@
+//! The parts of a member that take part in a recovery.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth_replication::{EngineStore, Identity, Node, Timeout};
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::error::NodeError;
+use crate::exclusion;
+use crate::files::identity_file::FILE;
+use crate::knowledge::Knowledge;
+use crate::leadership::time_marks::TimeMarks;
+use crate::lifetime::Lifetime;
+use crate::meta_client::MetaClient;
+use crate::meta_group::MetaGroup;
+use crate::peers::Peers;
+use crate::shards::service::ReplicaService;
+
+/// A node that does not answer for this long counts as lost.
+pub(super) const SILENCE: Timeout = Timeout::from_secs(5);
+
+pub(crate) struct RecoveryService {
+    pub(super) context: NodeContext,
+    pub(super) identity: Identity,
+    pub(super) node: Arc<Node>,
+    pub(super) data: EngineStore,
+    pub(super) lifetime: Arc<Lifetime>,
+    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) meta: Arc<MetaGroup>,
+    pub(super) meta_client: Arc<MetaClient>,
+    pub(super) clocks: Arc<TimeMarks>,
+    pub(super) replicas: Arc<ReplicaService>,
+}
+
+impl RecoveryService {
+    pub(crate) fn new(
+        base: &Base,
+        clocks: &Arc<TimeMarks>,
+        replicas: &Arc<ReplicaService>,
+    ) -> RecoveryService {
+        RecoveryService {
+            context: base.context.clone(),
+            identity: base.identity,
+            node: Arc::clone(&base.node),
+            data: base.data.clone(),
+            lifetime: Arc::clone(&base.lifetime),
+            knowledge: Arc::clone(&base.knowledge),
+            peers: Arc::clone(&base.peers),
+            meta: Arc::clone(&base.meta),
+            meta_client: Arc::clone(&base.meta_client),
+            clocks: Arc::clone(clocks),
+            replicas: Arc::clone(replicas),
+        }
+    }
+
+    /// Excludes more nodes. Durable when it returns.
+    pub(super) async fn exclude(&self, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
+        let _alone = self.replicas.lock_changes().await;
+        exclusion::add(&self.context.options.data_dir, self.identity.cluster, &self.node, nodes)
+    }
+
+    /// Ends this node for good. A service manager restarts its process, which must not serve if it is
+    /// cut off again.
+    pub(crate) async fn end_this_node(&self) {
+        if let Err(error) = self.exclude([self.knowledge.id().0].into()).await {
+            tracing::error!(%error, "{FILE} not written: do not start this node again");
+        }
+        self.context.host.shutdown(NodeError::Refused(exclusion::notice(self.knowledge.id())));
+    }
+}

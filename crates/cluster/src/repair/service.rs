@@ -1,0 +1,59 @@
+//! The parts of a member that compare and repair records.
+
+use std::sync::Arc;
+
+use aryavarth_replication::{EngineStore, Node};
+use parking_lot::Mutex;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::corruption::CorruptionReports;
+use crate::files::identity_file::IdentityFile;
+use crate::knowledge::Knowledge;
+use crate::leadership::transfer::Transfers;
+use crate::lifetime::Lifetime;
+use crate::meta_client::MetaClient;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::repair::differences::Differences;
+use crate::repair::sessions::Sessions;
+
+pub(crate) struct RepairService {
+    pub(super) context: NodeContext,
+    pub(super) identity_file: Arc<Mutex<IdentityFile>>,
+    pub(super) node: Arc<Node>,
+    pub(super) data: EngineStore,
+    pub(super) lifetime: Arc<Lifetime>,
+    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) meta_client: Arc<MetaClient>,
+    pub(super) corruption: Arc<CorruptionReports>,
+    pub(super) transfers: Arc<Transfers>,
+    pub(super) differences: Arc<Differences>,
+    pub(super) sessions: Sessions,
+}
+
+impl RepairService {
+    pub(crate) fn new(
+        base: &Base,
+        transfers: &Arc<Transfers>,
+        differences: &Arc<Differences>,
+    ) -> RepairService {
+        RepairService {
+            context: base.context.clone(),
+            identity_file: Arc::clone(&base.identity_file),
+            node: Arc::clone(&base.node),
+            data: base.data.clone(),
+            lifetime: Arc::clone(&base.lifetime),
+            knowledge: Arc::clone(&base.knowledge),
+            peers: Arc::clone(&base.peers),
+            heartbeats: Arc::clone(&base.heartbeats),
+            meta_client: Arc::clone(&base.meta_client),
+            corruption: Arc::clone(&base.corruption),
+            transfers: Arc::clone(transfers),
+            differences: Arc::clone(differences),
+            sessions: Sessions::default(),
+        }
+    }
+}

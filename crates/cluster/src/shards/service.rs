@@ -1,0 +1,95 @@
+//! The parts of a member that create, split and drop replicas.
+
+use std::sync::Arc;
+
+use aryavarth_replication::{EngineStore, Group, Node};
+use aryavarth_topology::META_GROUP;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::corruption::CorruptionReports;
+use crate::error::NodeError;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::leadership::takeover::LeaderWatcher;
+use crate::leadership::time_marks::TimeMarks;
+use crate::lifetime::Lifetime;
+use crate::meta_group::MetaGroup;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::tasks::spawn;
+
+pub(crate) struct ReplicaService {
+    pub(super) context: NodeContext,
+    pub(super) identity_file: Arc<Mutex<IdentityFile>>,
+    pub(super) node: Arc<Node>,
+    pub(super) data: EngineStore,
+    pub(super) lifetime: Arc<Lifetime>,
+    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) meta: Arc<MetaGroup>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) health: Arc<LocalHealth>,
+    pub(super) corruption: Arc<CorruptionReports>,
+    pub(super) clocks: Arc<TimeMarks>,
+    /// Notified when a split has created a replica here.
+    pub(super) split: Arc<Notify>,
+    replica_changes: tokio::sync::Mutex<()>,
+}
+
+impl ReplicaService {
+    pub(crate) fn new(base: &Base, clocks: &Arc<TimeMarks>, split: &Arc<Notify>) -> ReplicaService {
+        ReplicaService {
+            context: base.context.clone(),
+            identity_file: Arc::clone(&base.identity_file),
+            node: Arc::clone(&base.node),
+            data: base.data.clone(),
+            lifetime: Arc::clone(&base.lifetime),
+            knowledge: Arc::clone(&base.knowledge),
+            peers: Arc::clone(&base.peers),
+            meta: Arc::clone(&base.meta),
+            heartbeats: Arc::clone(&base.heartbeats),
+            health: Arc::clone(&base.health),
+            corruption: Arc::clone(&base.corruption),
+            clocks: Arc::clone(clocks),
+            split: Arc::clone(split),
+            replica_changes: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Held while a group is created or dropped, and while this node promises to keep one.
+    pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.replica_changes.lock().await
+    }
+
+    /// Answers for a group from now on, and watches its leadership.
+    pub(crate) fn follow_group(&self, group: &Group) {
+        let shard = group.shard();
+        self.context.shards.of(shard).set_group(Some(group.clone()));
+        let ReplicaService { lifetime, knowledge, meta, health, heartbeats, clocks, .. } = self;
+        spawn(
+            LeaderWatcher::new(lifetime, knowledge, meta, health, heartbeats, clocks, group).run(),
+        );
+        if shard == META_GROUP {
+            spawn(Arc::clone(meta).follow_topology(group.clone()));
+        }
+    }
+
+    /// Writes to the identity file that the store has replicas, once one is on disk.
+    pub(crate) fn note_replicas(&self) -> Result<(), NodeError> {
+        let mut identity_file = self.identity_file.lock();
+        let Phase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =
+            identity_file.phase
+        else {
+            return Ok(());
+        };
+        let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Replicas };
+        let noted = IdentityFile { phase, ..*identity_file };
+        noted.write(&self.context.options.data_dir)?;
+        *identity_file = noted;
+        Ok(())
+    }
+}

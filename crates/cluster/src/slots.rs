@@ -1,0 +1,144 @@
+//! Which shard owns each slot, as far as this node knows.
+//!
+//! A split moves slots to a shard with a higher number, and never back. So this node may learn of
+//! splits in any order.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+
+use aryavarth_topology::{META_GROUP, ShardCount, ShardId, ShardMap, Sharding, Slot};
+use parking_lot::{Mutex, MutexGuard};
+
+#[derive(Debug)]
+pub struct Slots {
+    most: OnceLock<ShardCount>,
+    /// The owner of each slot. Every command reads it.
+    owners: Box<[AtomicU16]>,
+    /// The same by shard. Locked while the owners change.
+    map: Mutex<Option<ShardMap>>,
+    splits: AtomicU32,
+}
+
+impl Default for Slots {
+    fn default() -> Slots {
+        Slots {
+            most: OnceLock::new(),
+            owners: (0..Slot::COUNT).map(|_| AtomicU16::new(1)).collect(),
+            map: Mutex::default(),
+            splits: AtomicU32::new(0),
+        }
+    }
+}
+
+impl Slots {
+    /// The maximum number of shards; `None` before this node belongs to a cluster.
+    #[inline]
+    pub fn most(&self) -> Option<ShardCount> {
+        self.most.get().copied()
+    }
+
+    /// Sets how the cluster is divided into shards. This never changes.
+    pub fn set_sharding(&self, sharding: Sharding) {
+        if self.most.set(sharding.most()).is_ok() {
+            let first = sharding.first();
+            *self.lock() = Some(first);
+            first.shards().for_each(|shard| self.note_owner(&first, shard));
+        }
+    }
+
+    /// Records that these shards exist. Returns whether one of them is new.
+    pub fn open(&self, shards: impl IntoIterator<Item = ShardId>) -> bool {
+        let mut map = self.lock();
+        let Some(map) = map.as_mut() else { return false };
+        let mut is_news = false;
+        // From the last one on, so that the owner of a slot is written once.
+        for shard in Vec::from_iter(shards).into_iter().rev() {
+            if (1..=map.most().get()).contains(&shard.0) && map.open(shard) {
+                self.note_owner(map, shard);
+                // After the owners: a reader that sees the old number checks the owner again.
+                self.splits.fetch_add(1, Ordering::SeqCst);
+                is_news = true;
+            }
+        }
+        is_news
+    }
+
+    fn note_owner(&self, map: &ShardMap, shard: ShardId) {
+        for slot in map.slots_of(shard).into_iter().flatten() {
+            self.owners[usize::from(slot)].store(shard.0, Ordering::SeqCst);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<ShardMap>> {
+        self.map.lock()
+    }
+
+    /// The existing shards; `None` before this node belongs to a cluster.
+    pub fn map(&self) -> Option<ShardMap> {
+        *self.lock()
+    }
+
+    /// Whether a shard exists.
+    pub fn is_open(&self, shard: ShardId) -> bool {
+        self.map().is_some_and(|map| map.is_open(shard))
+    }
+
+    /// The owner of a slot; `None` before this node belongs to a cluster.
+    #[inline]
+    pub fn shard_of(&self, slot: Slot) -> Option<ShardId> {
+        self.most()?;
+        Some(self.owner_of(slot))
+    }
+
+    /// The owner of a slot, on a node that belongs to a cluster.
+    #[inline]
+    pub fn owner_of(&self, slot: Slot) -> ShardId {
+        ShardId(self.owners[usize::from(slot.number())].load(Ordering::SeqCst))
+    }
+
+    /// The number of splits that this node knows of.
+    #[inline]
+    pub fn splits(&self) -> u32 {
+        self.splits.load(Ordering::SeqCst)
+    }
+}
+
+/// The slots of a shard after `split_off` were split off it; `None` for the meta group.
+pub(crate) fn slots_of(
+    slots: &Slots,
+    shard: ShardId,
+    split_off: &BTreeSet<ShardId>,
+) -> Option<RangeInclusive<u16>> {
+    let now = slots.map().filter(|_| shard != META_GROUP)?;
+    let mut own = now.sharding().first();
+    [shard].iter().chain(split_off).for_each(|shard| _ = own.open(*shard));
+    own.slots_of(shard)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_moves_to_later_shards_in_any_order_of_the_news() {
+        let last = Slot::new(Slot::COUNT - 1).unwrap();
+        for order in [[22, 43], [43, 22]] {
+            let slots = Slots::default();
+            assert!(!slots.open([ShardId(43)]) && slots.shard_of(last).is_none());
+            slots.set_sharding(Sharding::DEFAULT);
+            assert_eq!(slots.shard_of(last), Some(ShardId(1)));
+            for shard in order.map(ShardId) {
+                let before = slots.splits();
+                assert!(slots.open([shard]) && !slots.open([shard, ShardId(1), ShardId(1025)]));
+                assert_eq!(slots.splits(), before + 1);
+            }
+            for slot in 0..Slot::COUNT {
+                let slot = Slot::new(slot).unwrap();
+                assert_eq!(slots.owner_of(slot), slots.map().unwrap().shard_of(slot));
+            }
+            assert_eq!(slots.owner_of(last), ShardId(43));
+        }
+    }
+}
