@@ -1,5 +1,9 @@
 //! The state that all readers and writers of keys share.
 
+mod limit;
+mod queues;
+mod store;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,22 +33,22 @@ const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// The keys of a server, with the limits and the queues through which they change.
 pub struct Data {
-    pub config: Arc<LiveConfig>,
+    pub(crate) config: Arc<LiveConfig>,
     /// Only the write queues write to it.
-    pub store: KvStore,
+    pub(crate) store: KvStore,
     /// The keyspaces of the store that clients select.
-    pub databases: Arc<Databases>,
+    pub(crate) databases: Arc<Databases>,
     /// One queue for each shard.
-    pub write_queues: WriteQueues,
+    pub(crate) write_queues: WriteQueues,
     /// `None` for a single server.
-    pub cluster: Option<Arc<Clustered>>,
+    pub(crate) cluster: Option<Arc<Clustered>>,
     /// Memory of all clients' buffers.
-    pub memory: Arc<ClientMemory>,
+    pub(crate) memory: Arc<ClientMemory>,
     /// Whether the data exceeds `maxmemory`.
-    pub limit: DataLimit,
+    pub(crate) limit: DataLimit,
     /// Removes keys because of `maxmemory`.
-    pub eviction: Eviction,
-    pub shutdown: Shutdown,
+    pub(crate) eviction: Eviction,
+    pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
     /// See [`lock_changes`](Data::lock_changes).
     lock_changes: AtomicU64,
@@ -87,6 +91,34 @@ impl Data {
             unchanged: Mutex::default(),
             changes,
         }
+    }
+
+    #[inline]
+    pub fn config(&self) -> &LiveConfig {
+        &self.config
+    }
+
+    #[inline]
+    pub fn databases(&self) -> &Databases {
+        &self.databases
+    }
+
+    /// `None` for a single server.
+    #[inline]
+    pub fn cluster(&self) -> Option<&Clustered> {
+        self.cluster.as_deref()
+    }
+
+    /// Memory of all clients' buffers.
+    #[inline]
+    pub fn memory(&self) -> &Arc<ClientMemory> {
+        &self.memory
+    }
+
+    /// For threads that must notice a shutdown.
+    #[inline]
+    pub fn shutdown(&self) -> &Shutdown {
+        &self.shutdown
     }
 
     /// Starts a graceful shutdown.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{KvStore, Options};
-use aryavarth_settings::{Config, KeyEvents, LiveConfig, Sources};
+use aryavarth_settings::{Bytes, Config, EvictionPolicy, KeyEvents, LiveConfig, Sources};
 use aryavarth_topology::Database;
 use aryavarth_write_path::{
     Accepted, BatchError, BatchNumber, ClientId, Log, Proposed, QueueId, Routing, WriteQueues,
@@ -84,4 +84,24 @@ pub fn parts_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (P
         changes: None,
     };
     (parts, log)
+}
+
+/// Tests may bypass the operations.
+impl Data {
+    pub fn store_for_tests(&self) -> &KvStore {
+        &self.store
+    }
+
+    pub fn queues_for_tests(&self) -> &WriteQueues {
+        &self.write_queues
+    }
+
+    pub fn replace_queues(&mut self, write_queues: WriteQueues) {
+        self.write_queues = write_queues;
+    }
+
+    /// As [`Data::set_limit`], but the thread that evicts keeps its settings.
+    pub fn set_only_limit(&self, limit: Bytes, policy: EvictionPolicy) {
+        self.limit.apply(self, limit, policy);
+    }
 }

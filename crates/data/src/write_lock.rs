@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Data;
 use aryavarth_cluster::Clustered;
 use aryavarth_replication::RecordsLock;
 use aryavarth_values::elements::CollectionId;
-use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, State};
+use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds};
 
+use crate::Data;
 use crate::error::{CommandError, LOST};
 
 /// Time for the commands that have waited for a lock to run, before their keys are locked again.
@@ -58,13 +58,13 @@ impl WriteLock<'_> {
     }
 
     /// Allows the removal of all large collections but these.
-    pub fn set_collections(&self, state: &mut State, ids: Vec<CollectionId>) {
-        state.locks().set_collections(&self.locked, ids);
+    pub fn set_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
+        self.data.lock_queue(queue_id).locks().set_collections(&self.locked, ids);
     }
 
     /// Keeps the elements of a new collection, which has no root yet, from removal.
-    pub fn add_collection(&self, state: &mut State, id: CollectionId) {
-        state.locks().add_collection(&self.locked, id);
+    pub fn add_collection(&self, queue_id: QueueId, id: CollectionId) {
+        self.data.lock_queue(queue_id).locks().add_collection(&self.locked, id);
     }
 }
 

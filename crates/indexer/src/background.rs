@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Keyspace, KvStore};
+use aryavarth::Keyspace;
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_search::SearchError;
@@ -26,7 +26,7 @@ pub fn keep_current(
 ) {
     let (mut upkeep, mut next_check) = (Upkeep::default(), Duration::ZERO);
     let background = Background { data, uncommitted: &Uncommitted::default() };
-    while !data.shutdown.is_requested() {
+    while !data.shutdown().is_requested() {
         let now = clock::monotonic();
         if now >= next_check {
             next_check = now + INTERVAL;
@@ -36,7 +36,7 @@ pub fn keep_current(
             }
         }
         if !upkeep.work(indexer, &background, now) {
-            data.shutdown.is_requested_within(INTERVAL);
+            data.shutdown().is_requested_within(INTERVAL);
         }
     }
     upkeep.end(indexer);
@@ -49,31 +49,31 @@ pub(crate) struct Background<'m> {
 }
 
 impl<'m> Supervisor<'m> for Background<'m> {
-    fn store(&self) -> &KvStore {
-        &self.data.store
+    fn data(&self) -> &Data {
+        self.data
     }
 
     fn keyspace(&self) -> &'m Keyspace {
-        self.data.databases.keyspace(Database::FIRST)
+        self.data.databases().keyspace(Database::FIRST)
     }
 
     fn moment(&self) -> Result<Moment<'m>> {
         Ok(Moment {
-            snapshot: self.data.store.snapshot()?,
+            snapshot: self.data.snapshot()?,
             keyspace: self.keyspace(),
-            elements: self.data.databases.elements(),
-            now: self.data.store.now(),
+            elements: self.data.databases().elements(),
+            now: self.data.now(),
             uncommitted: self.uncommitted,
         })
     }
 
     fn check(&self) -> Result<()> {
-        if self.data.shutdown.is_requested() { Err(SearchError::Timeout.into()) } else { Ok(()) }
+        if self.data.shutdown().is_requested() { Err(SearchError::Timeout.into()) } else { Ok(()) }
     }
 
     fn memory_limit(&self) -> usize {
-        let bytes = match self.data.config.current().search_max_memory.0 {
-            0 => self.data.memory.usable() / 2,
+        let bytes = match self.data.config().current().search_max_memory.0 {
+            0 => self.data.memory().usable() / 2,
             bytes => bytes,
         };
         usize::try_from(bytes).unwrap_or(usize::MAX)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Keyspace, KvStore, Misses, Waiting};
+use aryavarth::{Keyspace, Misses, Waiting};
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
 use aryavarth_data::handles::access::ReadClock;
@@ -60,7 +60,7 @@ impl Call {
             deadline: after(self.began, timeout),
             deadline_if_awaited: after(
                 self.delays_since,
-                data.config.current().search_timeout.0.unsigned_abs(),
+                data.config().current().search_timeout.0.unsigned_abs(),
             ),
             charge: RefCell::new(data.charge(self.sender)),
             is_lost: Cell::new(false),
@@ -132,8 +132,8 @@ fn no_memory() -> SearchError {
 }
 
 impl<'c> Supervisor<'c> for Running<'c> {
-    fn store(&self) -> &KvStore {
-        self.background.store()
+    fn data(&self) -> &Data {
+        self.background.data()
     }
 
     fn keyspace(&self) -> &'c Keyspace {
@@ -143,7 +143,7 @@ impl<'c> Supervisor<'c> for Running<'c> {
     fn moment(&self) -> crate::Result<Moment<'c>> {
         let data = self.background.data;
         // Long entries of a replicated log are applied in several steps.
-        let locks = self.shards.iter().map(|shard| lock_records(data.cluster.as_deref(), *shard));
+        let locks = self.shards.iter().map(|shard| lock_records(data.cluster(), *shard));
         let _locks = locks.collect::<Result<Vec<_>, _>>().map_err(|error| {
             self.is_lost.set(true);
             SearchError::Host(error.to_string())
@@ -153,7 +153,7 @@ impl<'c> Supervisor<'c> for Running<'c> {
             return Err(SearchError::Host(LOADING.to_string()).into());
         }
         if self.call.clock == ReadClock::Running {
-            moment.now = moment.now.max(data.store.clock().running());
+            moment.now = moment.now.max(data.expiry_clock().running());
         }
         Ok(moment)
     }
@@ -183,8 +183,8 @@ impl Host for Documents<'_, '_> {
     }
 
     fn fetch(&self, keys: &[&[u8]], wanted: Wanted<'_>) {
-        let store = self.running.store();
-        let Some((moment, live)) = self.moment.filter(|_| store.exceeds_memory()) else { return };
+        let data = self.running.data();
+        let Some((moment, live)) = self.moment.filter(|_| data.exceeds_memory()) else { return };
         // First the records of the keys, then the fields of large hashes.
         for _ in 0..2 {
             for key in keys {
@@ -195,7 +195,7 @@ impl Host for Documents<'_, '_> {
             if !Misses::exist() {
                 break;
             }
-            store.fetch(Misses::take());
+            data.fetch(Misses::take());
         }
     }
 
@@ -205,7 +205,7 @@ impl Host for Documents<'_, '_> {
 
     fn check(&self) -> aryavarth_search::Result<()> {
         let Running { call, background, deadline, deadline_if_awaited, .. } = self.running;
-        if background.data.shutdown.is_closing() || call.client.killed.load(Ordering::Relaxed) {
+        if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
         }
         let is_awaited =
@@ -228,7 +228,7 @@ pub fn answer_for(
 ) -> CommandResult {
     let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
     let before = Led::with(data, &shards)?;
-    let map = data.cluster.as_ref().and_then(|cluster| cluster.shards.slots().map()).ok_or(LOST)?;
+    let map = data.cluster().and_then(|cluster| cluster.shards.slots().map()).ok_or(LOST)?;
     let mut is_asked = vec![false; usize::from(Slot::COUNT)];
     let mut queues = Vec::new();
     for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {

@@ -197,7 +197,7 @@ impl LiveIndex {
     /// Does one step of background work. Returns whether there was any.
     pub(crate) fn work(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
-        let now = || supervisor.store().now().0;
+        let now = || supervisor.data().now().0;
         let is_behind = match state.phase {
             Phase::TooLarge(limit) => limit != supervisor.memory_limit(),
             Phase::New(_) | Phase::Scanning(_) => true,
@@ -281,7 +281,7 @@ impl LiveIndex {
         if self.has_gap(keyspace) {
             self.begin_scan(state, keyspace);
             // A write that was not noted may still be applied. A snapshot waits for it.
-            supervisor.store().snapshot()?;
+            supervisor.data().snapshot()?;
         }
         let (mut changes, mut next) = (BTreeSet::new(), None);
         if let Phase::Scanning(position) = state.phase {

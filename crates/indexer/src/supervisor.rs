@@ -1,13 +1,14 @@
 //! What an index needs of the thread that works on it.
 
-use aryavarth::{Keyspace, KvStore};
+use aryavarth::Keyspace;
+use aryavarth_data::Data;
 
 use crate::error::Result;
 use crate::moment::Moment;
 
 /// The thread that works on an index: a search, or the background thread.
 pub trait Supervisor<'m> {
-    fn store(&self) -> &KvStore;
+    fn data(&self) -> &Data;
 
     /// The keyspace of database 0.
     fn keyspace(&self) -> &'m Keyspace;

@@ -75,7 +75,7 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
 fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<Consumer> = Vec::new();
     loop {
-        let is_last = server.data.shutdown.is_closing();
+        let is_last = server.data.shutdown().is_closing();
         waiting.append(&mut server.consumers.0.lock());
         if !waiting.is_empty() {
             stream.news.expect_commit();
@@ -107,7 +107,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
         return Served::Answered;
     }
     let is_over = consumer.until.is_some_and(|until| clock::monotonic() >= until)
-        || server.data.shutdown.is_closing();
+        || server.data.shutdown().is_closing();
     let page = match read(server.cluster.as_deref(), stream, &consumer.query).transpose() {
         Some(Ok(page)) if page.changes.is_empty() && !is_over => {
             consumer.query.start = Start::After(page.position);
@@ -118,7 +118,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
         }
         Some(page) => page,
         None => match begin_stream(&server.data, consumer.query.shard) {
-            Ok(_) if !server.data.shutdown.is_closing() => return Served::Waiting,
+            Ok(_) if !server.data.shutdown().is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
     };
@@ -153,7 +153,7 @@ fn read(
 /// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
 /// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
 pub(crate) fn begin_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
-    let mut state = data.write_queues.of(QueueId::of(shard)).lock();
+    let mut state = data.lock_queue(QueueId::of(shard));
     if state.locks().cover_all() {
         return Ok(false);
     }

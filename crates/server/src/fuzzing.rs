@@ -132,13 +132,13 @@ pub fn conversation(bytes: &[u8]) {
 
 /// Closes the store of a server, and checks that it is readable.
 fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
-    data.write_queues.flush();
+    data.propose_all();
     log.sync_queue.stop();
     committer.join().expect("the committer does not panic");
     // Scanning a nearly empty index takes most of the time, so once is enough.
-    let readable = data.store.iter().filter(Result::is_ok).count();
-    assert_eq!(readable as u64, data.store.len(), "entries that can be read");
-    data.store.clone().close().expect("nothing fails on a machine without faults");
+    let readable = data.store_for_tests().iter().filter(Result::is_ok).count();
+    assert_eq!(readable as u64, data.store_for_tests().len(), "entries that can be read");
+    data.close().expect("nothing fails on a machine without faults");
 }
 
 /// Sends bytes to the Sentinel port. Returns the number of replies.

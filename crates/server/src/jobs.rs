@@ -259,7 +259,7 @@ impl Recipient {
         let mut outcome = job(server, &mut reply);
         let is_cut = reply.is_cut();
         // The worker counts the buffer as soon as it has it.
-        server.data.memory.hand_over(&reply);
+        server.data.memory().hand_over(&reply);
         let mut reply = bytes;
         if is_cut {
             outcome = Err(LONG_REPLY);

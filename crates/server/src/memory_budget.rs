@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::KvStore;
+use aryavarth_data::Data;
 use aryavarth_os::process;
-use aryavarth_settings::{Config, LiveConfig};
+use aryavarth_settings::Config;
 
 /// Interval between two measurements. Until the next one, the page cache yields to other needs.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -24,14 +24,10 @@ pub(crate) fn shown(stats: &aryavarth::Stats) -> u64 {
 
 /// Starts the thread, which ends with the server. A worker must not do this: the cache may have to
 /// evict many records.
-pub(crate) fn start(
-    store: KvStore,
-    config: Arc<LiveConfig>,
-    is_stopped_within: impl Fn(Duration) -> bool + Send + 'static,
-) -> std::io::Result<JoinHandle<()>> {
+pub(crate) fn start(data: Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("aryavarth-memory".to_owned()).spawn(move || {
-        while !is_stopped_within(INTERVAL) {
-            store.set_memory_budget(current(&config.current(), store.cache_bytes()));
+        while !data.shutdown().is_requested_within(INTERVAL) {
+            data.adjust_memory_budget(|cached| current(&data.config().current(), cached));
         }
     })
 }

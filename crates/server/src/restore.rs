@@ -48,10 +48,10 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
         keep_indexes_of(server, prefix)?;
     }
     // Only now, as a key with the prefix may have been renamed from any other.
-    let (snapshot, mut kept) = (server.data.store.snapshot().map_err(failed)?, 0);
-    let now = server.data.store.clock().running();
-    for database in server.data.databases.all() {
-        let keyspace = server.data.databases.keyspace(database);
+    let (snapshot, mut kept) = (server.data.snapshot().map_err(failed)?, 0);
+    let now = server.data.expiry_clock().running();
+    for database in server.data.databases().all() {
+        let keyspace = server.data.databases().keyspace(database);
         for key in snapshot.iter(keyspace).keys() {
             let key = key.map_err(failed)?;
             if is_reserved(&key) {

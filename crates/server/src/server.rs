@@ -17,7 +17,6 @@ mod publish;
 pub(crate) mod reconfigure;
 pub(crate) mod users;
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::Durability;
@@ -251,9 +250,9 @@ impl Server {
 
     /// Resets the counters: `CONFIG RESETSTAT`.
     pub fn reset_stats(&self) {
-        self.stats.reset(self.data.store.stats().expired_keys);
+        self.stats.reset(self.data.store_stats().expired_keys);
         self.clients.reset_totals();
-        self.data.eviction.evicted.store(0, Ordering::Relaxed);
+        self.data.reset_evicted_keys();
         self.primary.syncs.reset();
     }
 

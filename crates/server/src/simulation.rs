@@ -126,11 +126,7 @@ impl SimServer {
         let server = build(parts, registry::specs(), config, &Sources::default(), tls)?;
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
-        machine.spawn(complete_batches(
-            completion_task,
-            &server.data.write_queues,
-            &server.workers,
-        ));
+        machine.spawn(complete_batches(completion_task, &server.data, &server.workers));
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
         let host = Arc::new(ServerHost(Arc::downgrade(&server)));
@@ -182,7 +178,7 @@ impl SimServer {
     }
 
     pub fn store(&self) -> &KvStore {
-        &self.server.data.store
+        self.server.data.store_for_tests()
     }
 
     /// Limits its data to so many bytes less than there are, so that it evicts keys that expire. `None` ends
@@ -204,7 +200,7 @@ impl SimServer {
         while self.store().is_counting() {
             self.store().count_some(4096);
         }
-        let size = self.server.data.limit.used(&self.server.data).unwrap_or(0);
+        let size = self.server.data.counted_bytes().unwrap_or(0);
         set(size.saturating_sub(excess).max(1), "volatile-random");
     }
 

@@ -28,25 +28,20 @@ use aryavarth_os::service_manager::{Progress, notify};
 use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
 use aryavarth_topology::{Mode, Sharding};
 use aryavarth_write_path::metrics::LogMetrics;
-use aryavarth_write_path::{
-    Committer, DurabilityPolicy, LocalLog, Log, QueueId, Routing, SyncQueue, WriteQueues,
-};
+use aryavarth_write_path::{DurabilityPolicy, LocalLog, Log, Routing, SyncQueue, WriteQueues};
 
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
-use crate::backup;
 use crate::cluster_wide::start::{admit_clients, hold_clients};
 use crate::command::registry;
-use crate::consumers;
 use crate::error::{Error, Result};
-use crate::memory_budget;
 use crate::psync::replica;
 use crate::rdb_files::{self, Found, LoadError, divergence, own_files, schedule};
-use crate::replacement;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::worker::{self, Worker, prepare_workers};
+use crate::{backup, consumers, memory_budget, replacement};
 
 pub struct Running {
     server: Arc<Server>,
@@ -81,7 +76,7 @@ impl Running {
     /// # Errors
     /// [`Error::Store`] if the last writes may not be durable.
     pub fn wait(self) -> Result<()> {
-        self.server.data.shutdown.wait();
+        self.server.data.shutdown().wait();
         notify(Progress::Stopping);
         tracing::info!("stopping: finishing accepted requests");
         self.server.replica.stop();
@@ -107,7 +102,7 @@ impl Running {
         for job in self.jobs.into_iter().chain(pool_threads) {
             job.join().expect("jobs do not panic");
         }
-        self.server.data.write_queues.flush();
+        self.server.data.propose_all();
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
@@ -117,7 +112,7 @@ impl Running {
             );
             node.stop();
         }
-        if let Err(error) = self.server.data.store.checkpoint() {
+        if let Err(error) = self.server.data.checkpoint() {
             tracing::warn!(%error, "checkpoint failed: the next start will take longer");
         }
         // After the checkpoint: a service manager may not wait for the end of a long save.
@@ -125,7 +120,7 @@ impl Running {
             None => schedule::at_shutdown(&self.server),
             Some(_) => Ok(()),
         };
-        let closed = self.server.data.store.clone().close();
+        let closed = self.server.data.close();
         match &closed {
             Ok(()) => tracing::info!("stopped: all data is on disk"),
             Err(error) => tracing::error!(%error, "the store was not closed cleanly"),
@@ -219,7 +214,7 @@ pub fn start_node_on(
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
         let load = thread.spawn(move || match rdb_files::load(&server, &found) {
             // The next start begins again.
-            Err(_) if server.data.shutdown.is_requested() => Ok(()),
+            Err(_) if server.data.shutdown().is_requested() => Ok(()),
             Err(error) => {
                 server.shutdown();
                 Err((error, found))
@@ -302,7 +297,7 @@ fn launch(
     tls.expiries().note_clients(&config);
     let listeners = listen(&config, &tls)?;
     let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
-    crate::rdb_files::remove_store_copy(server.data.store.directory());
+    crate::rdb_files::remove_store_copy(server.data.directory());
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.instance.set_addresses(ports);
@@ -319,9 +314,7 @@ fn launch(
         node_builder.start(&server, start)?;
     }
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
-    let (store, data) = (server.data.store.clone(), Arc::clone(&server.data));
-    let is_stopped_within = move |span| data.shutdown.is_requested_within(span);
-    let measuring = memory_budget::start(store, Arc::clone(&server.config), is_stopped_within);
+    let measuring = memory_budget::start(Arc::clone(&server.data));
     jobs.push(measuring.map_err(Error::io("start a thread"))?);
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
@@ -335,7 +328,7 @@ fn launch(
         jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
     }
     if let Some(cluster) = &server.cluster {
-        admit_clients(cluster, &server.shared, &server.workers, &server.data.shutdown);
+        admit_clients(cluster, &server.shared, &server.workers, server.data.shutdown());
     }
     if let Some(admin) = &admin {
         admin.set_server(&server);
@@ -349,7 +342,7 @@ fn launch(
 pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
     let tls = Tls::new(tls::load(&config)?);
     let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
-    server.data.store.clock().unset();
+    server.data.expiry_clock().unset();
     let workers = start_workers(&server, Vec::new())?;
     let committer = start_committer(&server)?;
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
@@ -379,7 +372,7 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
             addresses = server.instance.addresses().join(" "),
             admin = admin.map(|admin| admin.address().to_string()),
             directory = %config.dir.display(),
-            keys = server.data.databases.key_count(),
+            keys = server.data.databases().key_count(),
             workers = server.workers.all().len(),
             "serving"
         );
@@ -448,7 +441,8 @@ pub(crate) fn assemble(
         tls.expiries().note_peers(&config);
         let opened = open_or_replace(&node, config.on_damage, options, start);
         let store = runtime.block_on(opened)?;
-        let (node_builder, write_queues, cluster) = NodeBuilder::new(node, runtime, &log_metrics);
+        let (node_builder, write_queues, cluster) =
+            NodeBuilder::new(node, runtime, store.clone(), &log_metrics);
         (store, Some(node_builder), write_queues, Some(cluster))
     } else {
         let store = KvStore::open_with(&config.dir, options)?;
@@ -464,14 +458,11 @@ pub(crate) fn assemble(
 /// Starts the committer's thread.
 pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
     let workers = server.workers.all().to_vec();
-    let committer = Arc::new(Committer {
-        store: server.data.store.clone(),
-        queue: Arc::clone(&server.log.sync_queue),
-        write_queues: server.data.write_queues.clone(),
-        queue_id: QueueId::FIRST,
-        policy: Arc::clone(&server.log.durability),
-        wake: Box::new(move || workers.iter().for_each(|worker| worker.completed())),
-    });
+    let committer = Arc::new(server.data.committer(
+        Arc::clone(&server.log.sync_queue),
+        Arc::clone(&server.log.durability),
+        move || workers.iter().for_each(|worker| worker.completed()),
+    ));
     let _ = server.log.committer.set(Arc::clone(&committer));
     std::thread::Builder::new()
         .name("aryavarth-sync".to_owned())

@@ -270,10 +270,8 @@ impl Worker {
             return Commit::Elsewhere;
         }
         let server = &self.server;
-        let waits = server
-            .log
-            .sync_queue
-            .push_quietly(|| server.data.write_queues.flush_touched(&self.touched));
+        let waits =
+            server.log.sync_queue.push_quietly(|| server.data.propose_touched(&self.touched));
         if !waits {
             return Commit::Elsewhere;
         }

@@ -13,7 +13,7 @@ use super::client::with_client;
 /// another thread.
 fn remove_expiring(data: &Data) {
     let mut batch = WriteBatch::new();
-    for key in data.databases.elements().range(..).keys() {
+    for key in data.databases().elements().range(..).keys() {
         let key = key.unwrap();
         let element = ElementRef { key: &key, value: &[] };
         if element.is_in(Part::Expiring) || element.is_in(Part::Deadlines) {
@@ -21,7 +21,7 @@ fn remove_expiring(data: &Data) {
         }
     }
     assert_eq!(batch.len(), 2);
-    data.store.write_unsynced(&batch).unwrap();
+    data.store_for_tests().write_unsynced(&batch).unwrap();
 }
 
 #[test]

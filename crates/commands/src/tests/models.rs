@@ -118,7 +118,7 @@ fn run(seed: u64, commit: Commit) {
             }
             log.commit_all(client);
             // The owner, and two elements for each member.
-            let elements = client.access.data.databases.elements().len();
+            let elements = client.access.data.databases().elements().len();
             assert_eq!(elements, 1 + 2 * model.len() as u64);
         },
     );

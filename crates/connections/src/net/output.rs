@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_resp::{OwnedRequest, Protocol, Reply};
-use aryavarth_write_path::{BatchError, BatchId, BatchNumber, QueueId, WriteQueues};
+use aryavarth_write_path::{BatchError, BatchId, BatchNumber, Outcomes, QueueId};
 
 use super::shared_parts::SharedParts;
 use super::waits::{Answered, KeptWrite, Waits};
@@ -254,8 +254,12 @@ impl Output {
 
     /// [Releases](Output::release) what is committed; the bytes that may be sent now.
     #[cfg(test)]
-    pub fn sendable(&mut self, write_queues: &WriteQueues, protocol: Protocol) -> &[u8] {
-        self.release(write_queues, protocol);
+    pub fn sendable(
+        &mut self,
+        write_queues: &aryavarth_write_path::WriteQueues,
+        protocol: Protocol,
+    ) -> &[u8] {
+        self.release(|queue_id| write_queues.of(queue_id).outcomes(), protocol);
         self.ready()
     }
 
@@ -297,9 +301,13 @@ impl Output {
 
     /// Releases regions whose batches have completed. Must be called soon: failures are not
     /// remembered for ever.
-    pub fn release(&mut self, write_queues: &WriteQueues, protocol: Protocol) {
+    pub fn release<'o>(
+        &mut self,
+        outcomes_of: impl Fn(QueueId) -> &'o Outcomes,
+        protocol: Protocol,
+    ) {
         while let Some(held) = self.held.front().copied() {
-            let outcomes = write_queues.of(held.queue_id).outcomes();
+            let outcomes = outcomes_of(held.queue_id);
             if held.number > outcomes.completed() {
                 return;
             }
@@ -359,7 +367,7 @@ mod tests {
         BatchId { queue_id: QueueId::FIRST, number: BatchNumber(number) }
     }
 
-    fn sendable(output: &mut Output, write_queues: &WriteQueues) -> String {
+    fn sendable(output: &mut Output, write_queues: &aryavarth_write_path::WriteQueues) -> String {
         let text = output.sendable(write_queues, Protocol::Two).escape_ascii().to_string();
         text.replace("\\r\\n", " ")
     }
@@ -416,7 +424,7 @@ mod tests {
         reply(&mut output, "read behind it", None);
         output.note_wait(request(Kind::Read, 1));
         let mut counts = || {
-            output.release(&write_queues, Protocol::Two);
+            output.sendable(&write_queues, Protocol::Two);
             let answered = std::iter::from_fn(|| output.next_answered());
             answered.map(|answered| (answered.reads, answered.writes)).collect::<Vec<_>>()
         };
@@ -451,7 +459,7 @@ mod tests {
             reply(&mut output, "a", Some(number));
             outcomes.fail(BatchNumber(number)..=BatchNumber(number), &error);
             outcomes.complete(BatchNumber(number));
-            output.release(&write_queues, Protocol::Two);
+            output.sendable(&write_queues, Protocol::Two);
             assert_eq!(output.may_retry(), error == BatchError::NotLed);
         }
     }
@@ -470,7 +478,7 @@ mod tests {
         reply(&mut output, "publish", None);
         output.publish(message(4), false);
         let mut next = || {
-            output.release(&write_queues, Protocol::Two);
+            output.sendable(&write_queues, Protocol::Two);
             std::iter::from_fn(|| output.next_publication())
                 .map(|it| it.receivers)
                 .collect::<Vec<_>>()

@@ -10,7 +10,7 @@ use aryavarth_data::changes::records;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_values::rdb::Object;
 use aryavarth_values::types::{self, ValueType};
-use aryavarth_write_path::{Commands, QueueGuard, TouchedQueues};
+use aryavarth_write_path::{Commands, TouchedQueues};
 
 use super::Notifier;
 
@@ -22,12 +22,12 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
     if !notifier.has_expired_keys() {
         return false;
     }
-    let (mut keys, now) = (notifier.take_expired_keys(AT_ONCE), data.store.now());
-    let (mut has_more, queues) = (keys.len() == AT_ONCE, &data.write_queues);
-    keys.sort_by_cached_key(|(_, key)| queues.queue_of(key));
-    let (mut guard, touched) = (QueueGuard::new(queues), TouchedQueues::default());
+    let (mut keys, now) = (notifier.take_expired_keys(AT_ONCE), data.now());
+    let mut has_more = keys.len() == AT_ONCE;
+    keys.sort_by_cached_key(|(_, key)| data.queue_of(key));
+    let (mut guard, touched) = (data.queue_guard(), TouchedQueues::default());
     for (number, key) in &keys {
-        let state = guard.lock(queues.queue_of(key));
+        let state = guard.lock(data.queue_of(key));
         // The holder of a lock may still change a key that it has seen before its deadline.
         if state.locks().cover(key) {
             notifier.note_expired(*number, key);
@@ -37,8 +37,8 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
         if !data.leads(state) {
             continue;
         }
-        let Some(database) = data.databases.of_keyspace(*number) else { continue };
-        let place = (data.databases.keyspace(database), &key[..]);
+        let Some(database) = data.databases().of_keyspace(*number) else { continue };
+        let place = (data.databases().keyspace(database), &key[..]);
         let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
         // The key may have been written again.
         let removal = match records::newest(state, place, now, of_fields) {
@@ -50,7 +50,7 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
         touched.add(state.queue_id());
     }
     guard.release();
-    queues.flush_touched(&touched);
+    data.propose_touched(&touched);
     has_more
 }
 

@@ -14,13 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::Data;
 use aryavarth::{KvStore, Meter, Sequence};
 use aryavarth_cluster::clock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use parking_lot::Mutex;
 
-use crate::Sender;
+use crate::Data;
 use crate::eviction::size::DataSize;
 
 /// Commands that store something wait while the data exceeds the limit by more than one part in this
@@ -112,16 +111,6 @@ impl DataLimit {
             1 => Storing::Waiting,
             _ => Storing::Refused,
         }
-    }
-
-    /// Whether commands that store something are refused.
-    pub fn is_exceeded(&self) -> bool {
-        self.storing() == Storing::Refused
-    }
-
-    /// Whether the scripts of a sender may store nothing.
-    pub fn refuses_scripts_of(&self, sender: Sender) -> bool {
-        self.is_exceeded() && !sender.is_trusted()
     }
 
     /// Wakes the commands that wait, if their wait may be over. The limit must be locked.

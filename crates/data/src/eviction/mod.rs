@@ -263,7 +263,7 @@ impl Evictor {
     /// Whether the leaders of other shards had their time to evict keys.
     fn has_waited_in_vain(&self, data: &Data) -> bool {
         let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS;
-        data.limit.is_exceeded() || self.waiting_since.is_some_and(is_over)
+        data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
     }
 
     /// Searches for victims. Returns false if nothing can be evicted at the moment.

@@ -289,7 +289,7 @@ mod tests {
         let (data, _) = data_with_log(RefusingLog::new);
         let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::of(b"key"), it));
         let keys = ids.map(|id| id.key(Part::Names, b"member"));
-        let (elements, queue) = (data.databases.elements(), data.write_queues.of(QueueId::FIRST));
+        let elements = data.databases.elements();
         keys.iter().for_each(|key| elements.set(key, "").unwrap());
         let remaining = || {
             let mut sweep = Sweep::begin(&data);
@@ -299,8 +299,8 @@ mod tests {
         let locked = Locked::keys([&b"key"[..]]);
         let lock = WriteLock::take(&data, QueueIds::only(QueueId::FIRST), locked).unwrap();
         assert_eq!(remaining(), [true, true], "the command may use any collection");
-        lock.set_collections(&mut queue.lock(), Vec::new());
-        lock.add_collection(&mut queue.lock(), ids[0]);
+        lock.set_collections(QueueId::FIRST, Vec::new());
+        lock.add_collection(QueueId::FIRST, ids[0]);
         assert_eq!(remaining(), [true, false]);
         drop(lock);
         assert_eq!(remaining(), [false, false]);

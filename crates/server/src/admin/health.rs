@@ -65,7 +65,7 @@ impl Health {
         let Some(server) = server.upgrade() else {
             return Health { phase: Phase::Ending, trouble: None, cluster_problem: None };
         };
-        if server.data.shutdown.is_requested() {
+        if server.data.shutdown().is_requested() {
             let cluster_problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: Phase::Ending, trouble: None, cluster_problem };
         }
@@ -148,15 +148,14 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
 }
 
 pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
-    let member = data.cluster.as_deref().and_then(Clustered::member);
+    let member = data.cluster().and_then(Clustered::member);
     if member.is_some_and(|member| member.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    if data.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {
+    if data.disk_space().is_ok_and(|space| space.fullness == Fullness::Full) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    let mut queue_ids = data.write_queues.queue_ids();
-    match queue_ids.find_map(|queue_id| data.write_queues.of(queue_id).lock().trouble()) {
+    match data.write_trouble() {
         Some(BatchError::DiskFull) => {
             return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
         }

@@ -70,7 +70,7 @@ impl Collector for Figures {
         of_commands(&mut page, &server.stats)?;
         waits::of_waits(&mut page, &server.stats)?;
         of_log(&mut page, &server.log)?;
-        let store = server.data.store.stats();
+        let store = server.data.store_stats();
         of_store(&mut page, &store, &server.data, &server.checkpoints)?;
         of_cache(&mut page, &store, &server.stats)?;
         of_clients(&mut page, &server)?;
@@ -365,21 +365,21 @@ fn of_store(
         "Stale records beyond what is allowed: what compaction has yet to do",
         stats.compaction_debt,
     )?;
-    let limit = data.config.current().maxmemory.0;
+    let limit = data.config().current().maxmemory.0;
     bytes_of("aryavarth_maxmemory", "Limit of current records; 0 for none", limit)?;
     page.gauge(
         "aryavarth_over_maxmemory",
         "1 while commands that store something are refused because of maxmemory",
         None,
-        u64::from(data.limit.is_exceeded()),
+        u64::from(data.exceeds_limit()),
     )?;
     page.counter(
         "aryavarth_evicted_keys",
         "Keys removed because of maxmemory",
         None,
-        data.eviction.evicted.load(Ordering::Relaxed),
+        data.evicted_keys(),
     )?;
-    if let Ok(space) = data.store.space() {
+    if let Ok(space) = data.disk_space() {
         page.gauge(
             "aryavarth_disk_free",
             "Free space on the disk of the store",
@@ -395,8 +395,8 @@ fn of_store(
     }
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
-    for database in data.databases.all() {
-        let keys = data.databases.keyspace(database).estimated_len();
+    for database in data.databases().all() {
+        let keys = data.databases().keyspace(database).estimated_len();
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;
@@ -465,7 +465,7 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
         None,
         clients.total(ConnectionEvent::OverQueryLimit),
     )?;
-    let buffers = server.data.memory.total() as u64;
+    let buffers = server.data.memory().total() as u64;
     page.gauge("aryavarth_client_buffers", "Buffers of all clients", bytes, buffers)?;
     page.counter("aryavarth_network_received", "From clients", bytes, traffic.received)?;
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;

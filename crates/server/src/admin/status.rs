@@ -102,9 +102,9 @@ fn certificates(tls: &Tls) -> Value {
 }
 
 fn store(data: &Data, checkpoints: &Checkpoints) -> Value {
-    let (stats, space) = (data.store.stats(), data.store.space().ok());
+    let (stats, space) = (data.store_stats(), data.disk_space().ok());
     json!({
-        "keys": data.databases.key_count(),
+        "keys": data.databases().key_count(),
         "live_bytes": stats.live_bytes,
         "stale_bytes": stats.stale_bytes,
         "log_bytes": stats.log_bytes,
@@ -145,13 +145,13 @@ fn clients(data: &Data, clients: &Clients) -> Value {
     let traffic = clients.traffic();
     json!({
         "connected": clients.count(),
-        "most": data.config.hot().max_clients(),
+        "most": data.config().hot().max_clients(),
         "accepted": clients.total(ConnectionEvent::Accepted),
         "refused": clients.total(ConnectionEvent::Refused),
         "evicted": clients.total(ConnectionEvent::Evicted),
         "over_output_limit": clients.total(ConnectionEvent::OverOutputLimit),
         "over_query_limit": clients.total(ConnectionEvent::OverQueryLimit),
-        "buffer_bytes": data.memory.total(),
+        "buffer_bytes": data.memory().total(),
         "received_bytes": traffic.received,
         "sent_bytes": traffic.sent,
     })

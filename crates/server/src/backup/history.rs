@@ -14,9 +14,7 @@ use aryavarth::WriteBatch;
 use aryavarth_backup::{Error, Result};
 use aryavarth_cluster::reserved::BACKUP_HISTORY_SETTING as SETTING;
 use aryavarth_data::Data;
-use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_topology::CHANGES;
-use aryavarth_write_path::QueueId;
 
 use crate::topology_settings;
 
@@ -29,14 +27,14 @@ fn new_id() -> Result<String> {
 
 /// The id, if there is one yet.
 pub(super) fn current(data: &Data) -> Result<Option<String>> {
-    let Some(cluster) = &data.cluster else { return Ok(stored(data)?.map(|(id, _)| id)) };
+    let Some(cluster) = data.cluster() else { return Ok(stored(data)?.map(|(id, _)| id)) };
     let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 
 /// Begins a new history, unless another leader has replaced `old` already.
 pub(super) fn replace(data: &Data, old: Option<&str>) -> Result<()> {
-    let Some(cluster) = &data.cluster else { return store(data, &new_id()?, 0) };
+    let Some(cluster) = data.cluster() else { return store(data, &new_id()?, 0) };
     let setting = topology_settings::get(cluster, SETTING);
     if old.is_none() || current(data)?.as_deref() != old {
         return Ok(());
@@ -53,10 +51,8 @@ pub(super) fn next_generation(data: &Data) -> Result<u64> {
 pub(super) fn store(data: &Data, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
-    let queue = data.write_queues.of(QueueId::FIRST);
-    let state = queue.lock_when(|state| !state.locks().cover_all());
-    Bookkeeping::propose(data, state, |state| state.propose(batch)).commit(data).map_err(failed)?;
-    data.store.sync().map_err(failed)
+    data.commit_bookkeeping(batch).map_err(failed)?;
+    data.sync().map_err(failed)
 }
 
 fn stored(data: &Data) -> Result<Option<(String, u64)>> {

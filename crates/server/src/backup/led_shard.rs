@@ -12,7 +12,7 @@ use aryavarth_topology::{Database, ShardId};
 use aryavarth_values::catalog;
 use aryavarth_write_path::{QueueId, QueueIds};
 
-use super::{history, settings_of_data, time_of_store};
+use super::{history, settings_of_data};
 use crate::consumers;
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -83,7 +83,7 @@ impl<'s> LedShard<'s> {
     /// After a power failure, the backup must not have changes that the store has lost.
     fn make_durable(&self) -> Result<()> {
         if self.server.cluster.is_none() {
-            self.server.data.store.sync().map_err(|error| self.failed(error))?;
+            self.server.data.sync().map_err(|error| self.failed(error))?;
         }
         self.check()
     }
@@ -91,7 +91,7 @@ impl<'s> LedShard<'s> {
     /// `None` if the snapshot has exceeded a limit.
     fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
         let slots = self.mark()?.slots;
-        let observe = || (self.page(Start::Newest), time_of_store(&self.server.data.store));
+        let observe = || (self.page(Start::Newest), self.server.data.time_of_day().0);
         let queue = QueueIds::only(QueueId::of(self.id));
         let taken = Dump::begin_on(self.server, queue, basis, observe);
         let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
@@ -103,7 +103,7 @@ impl<'s> LedShard<'s> {
         self.make_durable()?;
         pieces.add(0, catalog::replacing_command(&dump.catalog).packed())?;
         let mut add =
-            |database: Database, command: Command| match self.server.data.shutdown.is_closing() {
+            |database: Database, command: Command| match self.server.data.shutdown().is_closing() {
                 true => Err(io::Error::other("the server stops")),
                 false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
             };
@@ -129,11 +129,11 @@ impl Shard for LedShard<'_> {
 
     /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
     fn mark(&self) -> Result<Mark> {
-        let time = time_of_store(&self.server.data.store).saturating_sub(1);
+        let time = self.server.data.time_of_day().0.saturating_sub(1);
         while !consumers::begin_stream(&self.server.data, self.id)
             .map_err(|error| self.failed(error))?
         {
-            if self.server.data.shutdown.is_requested_within(RETRY_DELAY) {
+            if self.server.data.shutdown().is_requested_within(RETRY_DELAY) {
                 return Err(self.failed("the server stops"));
             }
         }

@@ -19,7 +19,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth::KvStore;
 use aryavarth_backup::{Archive, Error, History, Result, Schedule, upkeep};
 use aryavarth_cluster::clock;
 use aryavarth_object_storage::ObjectStorage;
@@ -57,7 +56,7 @@ impl Destination {
             known
                 .get()
                 .and_then(Weak::upgrade)
-                .is_some_and(|server| server.data.shutdown.is_requested())
+                .is_some_and(|server| server.data.shutdown().is_requested())
                 && clock::monotonic() >= *ending_since.get_or_init(clock::monotonic) + GRACE
         };
         Ok(Some(Destination {
@@ -91,12 +90,6 @@ fn now() -> u64 {
     clock::wall_millis().0
 }
 
-/// The time that a change would get now.
-fn time_of_store(store: &KvStore) -> u64 {
-    let clock = store.clock();
-    clock.time_of_day(clock.running()).0
-}
-
 /// The values of [`SETTINGS_OF_DATA`], one in each line.
 pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
     let config = config.current();
@@ -106,13 +99,13 @@ pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
 
 fn write_fulls(destination: &Destination, server: &Server) {
     let mut pause = TICK;
-    while !server.data.shutdown.is_requested_within(pause) {
+    while !server.data.shutdown().is_requested_within(pause) {
         let began = clock::monotonic();
         let outcome = check_due_shards(destination, server);
         *server.backups.full_error.lock() = outcome.as_ref().err().map(Error::to_string);
         pause = match outcome {
             Ok(()) => TICK,
-            Err(_) if server.data.shutdown.is_requested() => return,
+            Err(_) if server.data.shutdown().is_requested() => return,
             Err(error) => {
                 tracing::warn!(%error, "full backup failed");
                 server.backups.failures.fetch_add(1, Ordering::Relaxed);

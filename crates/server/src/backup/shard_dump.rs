@@ -15,12 +15,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use aryavarth::Term;
 use aryavarth_cluster::{NoBackup, ShardBackup};
 use aryavarth_connections::session::dump::{Next, ShardDump};
 use aryavarth_resp::Command;
-use aryavarth_topology::{Database, ShardId, Slot};
-use aryavarth_values::dump::ALL_SLOTS;
+use aryavarth_topology::Database;
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -45,15 +43,6 @@ pub(crate) enum Stopped {
 impl From<io::Error> for Stopped {
     fn from(error: io::Error) -> Stopped {
         if has_snapshot_ended(&error) { Stopped::SnapshotEnded } else { Stopped::Read(error) }
-    }
-}
-
-/// The shard that owns `slot`, or without one, all that this node leads.
-pub(crate) fn shards(server: &Server, slot: Option<Slot>) -> Result<Vec<ShardBackup>, NoBackup> {
-    match (server.cluster.as_deref(), slot) {
-        (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(&server.data.store, slot)?]),
-        (Some(cluster), None) => cluster.begin_backups(&server.data.store),
-        (None, _) => Ok(vec![ShardBackup { shard: ShardId(1), slots: ALL_SLOTS, term: Term(0) }]),
     }
 }
 
@@ -93,25 +82,18 @@ fn take(
     basis: Basis,
     (held, released): (&Sender<io::Result<u64>>, &Receiver<()>),
 ) -> io::Result<Dump> {
-    let store = &server.data.store;
     let wait = || {
-        held.send(Ok(super::time_of_store(store))).is_ok()
+        held.send(Ok(server.data.time_of_day().0)).is_ok()
             && released.recv_timeout(LONGEST_HOLD).is_ok()
     };
-    let (dump, is_released) =
-        Dump::begin_on(server, server.data.write_queues.queue_ids(), basis, wait)?;
+    let (dump, is_released) = Dump::begin_on(server, server.data.queue_ids(), basis, wait)?;
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
-    if let Some(cluster) = &server.cluster {
-        // Only a leader is sure to apply no entry while its queue is locked.
-        shards
-            .iter()
-            .try_for_each(|it| cluster.check_backup(store, it))
-            .map_err(io::Error::other)?;
-    }
+    // Only a leader is sure to apply no entry while its queue is locked.
+    server.data.check_backups(shards).map_err(io::Error::other)?;
     // After a power failure, the backup must not have changes that the store has lost.
-    store.sync().map_err(io::Error::other)?;
+    server.data.sync().map_err(io::Error::other)?;
     tracing::info!(shards = shards.len(), ?basis, "backup of shards started");
     Ok(dump)
 }

@@ -33,7 +33,7 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
     let (mut logs, mut round) = (BTreeMap::<ShardId, Shipping>::new(), 0);
     let mut known_catalog = None;
     loop {
-        let is_last = server.data.shutdown.is_requested_within(TICK);
+        let is_last = server.data.shutdown().is_requested_within(TICK);
         // In a cluster, the next leaders continue.
         if is_last && server.cluster.is_some() {
             return;

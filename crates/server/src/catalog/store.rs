@@ -10,7 +10,7 @@ mod transaction;
 
 use std::sync::Arc;
 
-use aryavarth::{KvStore, WriteBatch};
+use aryavarth::WriteBatch;
 use aryavarth_cluster::{Clustered, reserved};
 use aryavarth_data::Data;
 use aryavarth_data::changes::records;
@@ -18,15 +18,15 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
 use aryavarth_values::catalog::{Entry, decode, encode};
-use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::transaction::CatalogLock;
 use super::Catalog;
 use crate::psync::primary::state::Primary;
 use crate::topology_settings;
+
+pub(crate) use self::transaction::CatalogLock;
 
 #[derive(Default)]
 pub(crate) struct CatalogStore {
@@ -59,10 +59,10 @@ impl Known {
     }
 
     /// A client that has seen the keys of a transaction must see its catalog, too.
-    fn newest(&self, store: &KvStore) -> &Arc<Catalog> {
+    fn newest(&self, data: &Data) -> &Arc<Catalog> {
         let Some(proposed) = &self.proposed else { return &self.catalog };
         let payload = proposed.payload.as_deref();
-        let is_applied = store.reader().read(FUNCTIONS, |entry| Some(entry.value) == payload);
+        let is_applied = data.read_reserved(FUNCTIONS, |value| Some(value) == payload);
         if matches!(is_applied, Ok(Some(true))) { &proposed.catalog } else { &self.catalog }
     }
 }
@@ -73,14 +73,14 @@ impl CatalogStore {
     /// # Errors
     /// If the stored one cannot be read.
     pub(crate) fn current(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
-        let epoch = data.cluster.as_deref().map_or(0, epoch_of);
+        let epoch = data.cluster().map_or(0, epoch_of);
         if let Some(known) = &*self.known.read()
             && known.epoch == epoch
         {
-            return Ok(Arc::clone(known.newest(&data.store)));
+            return Ok(Arc::clone(known.newest(data)));
         }
-        let payload = match &data.cluster {
-            None => stored(&data.store)?,
+        let payload = match data.cluster() {
+            None => stored(data)?,
             Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
         };
         let mut known = self.known.write();
@@ -92,7 +92,7 @@ impl CatalogStore {
             return Ok(Arc::clone(&known.catalog));
         }
         let catalog = match &payload {
-            Some(payload) => Catalog::of_stored(&data.config, payload).map_err(invalid)?,
+            Some(payload) => Catalog::of_stored(data.config(), payload).map_err(invalid)?,
             None => Catalog::default(),
         };
         let catalog = Arc::new(catalog);
@@ -112,7 +112,7 @@ impl CatalogStore {
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let _changing = self.changing.lock();
-        let Some(cluster) = &data.cluster else {
+        let Some(cluster) = data.cluster() else {
             let catalog = self.changed(data, &change)?;
             let payload = catalog.to_stored()?;
             store_alone(data, &payload)?;
@@ -157,7 +157,7 @@ impl CatalogStore {
     /// Adds the catalog of a replicated server to its feed, if it has changed since the last call.
     /// It is in no batch, and this node may learn of a change late.
     pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
-        let Some(cluster) = data.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
+        let Some(cluster) = data.cluster().filter(|_| primary.feed.is_on()) else {
             return;
         };
         let mut described = self.described.lock();
@@ -182,7 +182,7 @@ impl CatalogStore {
         data: &Data,
         primary: &Primary,
     ) -> Result<Vec<Entry>, CommandError> {
-        let Some(cluster) = &data.cluster else { return entries_of(stored(&data.store)?) };
+        let Some(cluster) = data.cluster() else { return entries_of(stored(data)?) };
         if !primary.feed.is_on() {
             return entries_of_setting(setting(cluster).as_deref());
         }
@@ -214,11 +214,12 @@ fn invalid(error: CommandError) -> CommandError {
 }
 
 /// The catalog in the store of a single server.
-fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
-    if let Some(payload) = store.get(FUNCTIONS)? {
+fn stored(data: &Data) -> Result<Option<Vec<u8>>, CommandError> {
+    if let Some(payload) = data.reserved_value(FUNCTIONS)? {
         return Ok(Some(payload));
     }
-    let topology = store.get(reserved::TOPOLOGY)?.and_then(|it| Topology::decode(&it).ok());
+    let topology =
+        data.reserved_value(reserved::TOPOLOGY)?.and_then(|it| Topology::decode(&it).ok());
     let setting = topology.and_then(|it| it.settings().get(FUNCTIONS_SETTING).cloned());
     Ok(setting.and_then(|text| BASE64.decode(text).ok()))
 }
@@ -235,7 +236,5 @@ fn setting(cluster: &Clustered) -> Option<String> {
 fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
-    let queue = data.write_queues.of(QueueId::FIRST);
-    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
-    Ok(data.await_commit(proposed)?)
+    Ok(data.commit_reserved(batch)?)
 }

@@ -61,9 +61,10 @@ pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     let tls = Tls::new(tls::load(&config).unwrap());
     let disk = Arc::new(SimDisk::new());
     let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
-    let log = Arc::new(RefusingLog::new(server.data.store.clone()));
-    Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap().write_queues =
-        WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]);
+    let log = Arc::new(RefusingLog::new(server.data.store_for_tests().clone()));
+    Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
+        .unwrap()
+        .replace_queues(WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]));
     let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
     let client = server.clients.add_as(IdChoice::default(), Origin::File("peer".into()), 0, 0);
     let session = Session::new(client, server.acl.default_login());

@@ -242,7 +242,7 @@ fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> 
 #[test]
 fn commands_open_only_keys_that_they_name() {
     with_client(|client, _| {
-        let store = client.during(&["PING"], |cx, _| cx.server().data.store.clone());
+        let store = client.during(&["PING"], |cx, _| cx.server().data.store_for_tests().clone());
         store.set(FUNCTIONS, HIDDEN).unwrap();
         let commands =
             registry::all().filter(|command| !command.key_specs.is_empty() && !command.subscribes);

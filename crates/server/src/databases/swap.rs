@@ -53,10 +53,9 @@ fn swap_keys(
     databases: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    let queue = data.write_queues.of(QueueId::FIRST);
     let led_in = |state: &mut State| data.leads(state).then(|| state.term());
-    let term = led_in(&mut queue.lock()).ok_or(LOST)?;
-    let [one, other] = databases.map(|database| data.databases.keyspace(database));
+    let term = led_in(&mut data.lock_queue(QueueId::FIRST)).ok_or(LOST)?;
+    let [one, other] = databases.map(|database| data.databases().keyspace(database));
     let mut batch = WriteBatch::new();
     let of_one = copy_all(one, other.number(), &mut batch)?;
     let of_other = copy_all(other, one.number(), &mut batch)?;
@@ -66,7 +65,7 @@ fn swap_keys(
         }
     }
     check_size(&batch)?;
-    let mut state = queue.lock();
+    let mut state = data.lock_queue(QueueId::FIRST);
     // Another leader may have written since the scan began.
     if led_in(&mut state) != Some(term) {
         return Err(LOST);
@@ -94,32 +93,20 @@ fn swap_keyspaces(
     [one, other]: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    let exchange = || {
-        let before = [one, other].map(|database| data.databases.keyspace(database));
-        data.databases.swap(&data.store, one, other)?;
-        for queue_id in data.write_queues.queue_ids() {
-            data.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
-        }
-        Ok(())
-    };
-    let commit = |batch, notes| {
-        let proposed = data.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
-        data.await_commit(proposed)
-    };
     primary.feed.described_as(std::slice::from_ref(description), || {
         let Some(stream) = data.change_stream() else {
             if data.may_have_change_stream() {
                 // Removes the head, so that a later run with `changes-keep` reports the gap.
-                let proposed = data.write_queues.of(QueueId::FIRST).lock().propose_head(Vec::new());
+                let proposed = data.lock_queue(QueueId::FIRST).propose_head(Vec::new());
                 data.await_commit(proposed)?;
             }
-            return exchange();
+            return Ok(data.swap_databases(one, other)?);
         };
         let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
-        commit(before, Vec::new())?;
-        exchange()?;
+        data.commit_locked(before, Vec::new())?;
+        data.swap_databases(one, other)?;
         let notes = notes(description, &after);
-        if let Err(error) = commit(after, notes) {
+        if let Err(error) = data.commit_locked(after, notes) {
             tracing::warn!(?error, "change stream interrupted: SWAPDB is not recorded");
             primary.feed.restart("SWAPDB is not recorded");
         }

@@ -59,10 +59,10 @@ impl Turn<'_> {
     #[inline(always)]
     pub(super) fn admit_to_memory(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
         let data = &self.server.data;
-        if data.limit.storing() == Storing::Allowed || !takes_memory(session, spec) {
+        if data.storing() == Storing::Allowed || !takes_memory(session, spec) {
             return Ok(());
         }
-        match data.limit.verdict(data, self.read_at) {
+        match data.storing_since(self.read_at) {
             Storing::Waiting => Err(Obstacle::Eviction { arrived: self.read_at }.into()),
             Storing::Refused if !spec.runs_script() => Err(OUT_OF_MEMORY.into()),
             Storing::Refused | Storing::Allowed => Ok(()),

@@ -64,7 +64,7 @@ impl Turn<'_> {
         let mut reply = data.reply(output.buffer(), protocol, sender).up_to(most);
         let mut result = context.run(args, &mut reply);
         let is_cut = reply.is_cut();
-        data.memory.hand_over(&reply);
+        data.memory().hand_over(&reply);
         let depends = context.call.depends;
         let after = context.after;
         self.end_run(session, place);

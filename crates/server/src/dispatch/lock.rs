@@ -75,7 +75,7 @@ impl Turn<'_> {
             return Err(Obstacle::Messages.into());
         }
         let queue_ids = match spec.writes_all_keys() {
-            true => server.data.write_queues.queue_ids(),
+            true => server.data.queue_ids(),
             false => QueueIds::only(queue_id),
         };
         for queue_id in queue_ids {
@@ -105,7 +105,7 @@ impl Turn<'_> {
             let running = self.server.scripting.running.oldest();
             return Err(busy(running.map_or(Kind::Script, |running| running.kind)).into());
         }
-        if state.is_full(|| data.memory_for_writes() / data.write_queues.queue_ids().count()) {
+        if state.is_full(|| data.memory_for_writes() / data.queue_ids().count()) {
             return Err(match state.is_quiet() {
                 true => Wait::Until(clock::monotonic() + PAUSED_QUEUE_DELAY).into(),
                 false => Obstacle::full_queue(data, queue_id).into(),
@@ -136,15 +136,15 @@ impl Turn<'_> {
         if let NeededLeadership::Of(Leading { shard, .. }) = needed {
             return QueueId::of(shard);
         }
-        let write_queues = &self.server.data.write_queues;
+        let data = &*self.server.data;
         if spec.special == Special::Exec {
             return self.queue_of_transaction(session);
         }
-        let queue_id = write_queues.queue_by(|| args.get(spec.keys(&args).next()?));
+        let queue_id = data.queue_by(|| args.get(spec.keys(&args).next()?));
         debug_assert!(
             // In a cluster, a shard may be split between the two lookups.
             self.server.cluster.is_some()
-                || spec.keys(&args).all(|key| write_queues.queue_of(&args[key]) == queue_id),
+                || spec.keys(&args).all(|key| data.queue_of(&args[key]) == queue_id),
             "all keys of a command are in one queue"
         );
         queue_id
@@ -152,14 +152,13 @@ impl Turn<'_> {
 
     /// The queue of a transaction's keys, or else of the watched keys.
     fn queue_of_transaction(&self, session: &Session) -> QueueId {
-        let write_queues = &self.server.data.write_queues;
+        let data = &*self.server.data;
         let watched = || session.watched().iter().next().map(|(_, key, _)| key);
-        let queue_id =
-            write_queues.queue_by(|| session.queued_keys().first().copied().or_else(watched));
+        let queue_id = data.queue_by(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
             // A transaction that is refused may have keys in several queues.
             session.transaction().is_none_or(|transaction| transaction.has_errors())
-                || session.queued_keys().iter().all(|key| write_queues.queue_of(key) == queue_id),
+                || session.queued_keys().iter().all(|key| data.queue_of(key) == queue_id),
             "all keys of a transaction are in one queue"
         );
         queue_id

@@ -20,12 +20,12 @@ pub(crate) struct ServerHost(pub Weak<Server>);
 impl Host for ServerHost {
     fn is_quiet(&self, shard: ShardId) -> bool {
         let Some(server) = self.0.upgrade().filter(|_| shard != META_GROUP) else { return true };
-        server.data.write_queues.of(QueueId::of(shard)).lock().is_quiet()
+        server.data.is_quiet(QueueId::of(shard))
     }
 
     fn renew(&self, shard: ShardId) {
         if let Some(server) = self.0.upgrade() {
-            server.data.write_queues.of(QueueId::of(shard)).lock().renew();
+            server.data.renew_queue(QueueId::of(shard));
         }
     }
 

@@ -29,8 +29,8 @@ pub enum Obstacle {
 impl Obstacle {
     #[cold]
     pub(super) fn full_queue(data: &Data, queue_id: QueueId) -> Obstacle {
-        let completed = data.write_queues.of(queue_id).outcomes().completed();
-        let lease = data.cluster.as_ref().and_then(|it| it.shards.of(queue_id.shard()).lease());
+        let completed = data.outcomes(queue_id).completed();
+        let lease = data.cluster().and_then(|it| it.shards.of(queue_id.shard()).lease());
         Obstacle::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
 
@@ -44,7 +44,7 @@ impl Obstacle {
                 Obstacle::full_queue(data, queue_id) != self
             }
             Obstacle::Messages => !server.notifier.is_congested(),
-            Obstacle::Eviction { arrived } => data.limit.verdict(data, arrived) != Storing::Waiting,
+            Obstacle::Eviction { arrived } => data.storing_since(arrived) != Storing::Waiting,
         }
     }
 }

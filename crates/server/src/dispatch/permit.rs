@@ -81,7 +81,7 @@ impl Turn<'_> {
         })?;
         if session.is_in_transaction() && spec.full_name == "select" {
             let number = args.get(1).and_then(integer::parse_i64);
-            if let Some(database) = number.and_then(|it| self.server.data.databases.find(it)) {
+            if let Some(database) = number.and_then(|it| self.server.data.databases().find(it)) {
                 session.select_in_transaction(database);
             }
         }
@@ -156,8 +156,7 @@ impl Turn<'_> {
         if spec.special != Special::Exec {
             return self.reject(session, output, Some(spec), error);
         }
-        self.access.release_queue();
-        self.access.reader.interrupted(|| transaction::abort(session, self.server));
+        transaction::abort(session, self);
         self.stats.command(spec.id).reject();
         self.reject(session, output, None, error);
     }
@@ -173,9 +172,7 @@ impl Turn<'_> {
     ) {
         let aborted = match spec {
             Some(spec) if spec.special == Special::Exec => {
-                // `abort` locks the queue to unwatch the keys.
-                self.access.release_queue();
-                self.access.reader.interrupted(|| transaction::abort(session, self.server));
+                transaction::abort(session, self);
                 Some(transaction::aborted(&error.to_string()))
             }
             _ => None,

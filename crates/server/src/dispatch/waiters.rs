@@ -99,7 +99,7 @@ impl Turn<'_> {
         spec: &'static Registered,
         args: Args<'_>,
     ) -> bool {
-        let keyspace = self.server.data.databases.keyspace(session.database()).number();
+        let keyspace = self.server.data.databases().keyspace(session.database()).number();
         let Some(state) = self.access.locked_queue() else { return false };
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
@@ -150,7 +150,7 @@ impl Turn<'_> {
     /// Serves the clients that wait for a key, in order of arrival, until its value is used up.
     /// Returns false if the line is unfinished at `until`, a moment of the monotonic clock.
     fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, until: Duration) -> bool {
-        let Some(database) = self.server.data.databases.of_keyspace(written.keyspace) else {
+        let Some(database) = self.server.data.databases().of_keyspace(written.keyspace) else {
             return true;
         };
         loop {
@@ -244,7 +244,7 @@ impl Turn<'_> {
         };
         let mut depends = cx.call.depends;
         let after = cx.after;
-        server.data.memory.hand_over(&reply);
+        server.data.memory().hand_over(&reply);
         if reply.is_cut() {
             result = Err(LONG_REPLY.into_limit());
         }

@@ -82,7 +82,7 @@ pub fn aof(bytes: &[u8]) -> usize {
 /// Reads the answers of a source of `REPLICAOF`. Returns the number of masters or commands.
 pub fn replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
-        let (packed, count) = follow(&server.data.store, &server.config, bytes).unwrap_or_default();
+        let (packed, count) = follow(&server.data, bytes).unwrap_or_default();
         check_count(&packed, count);
         discover(&server.config, bytes) + count as usize
     })
@@ -157,7 +157,7 @@ impl Destination {
         let is_listening = self.connection.send(packed) == IdleState::Listening;
         let output = self.connection.take_output();
         assert_ne!(parse::replies(&output).1, End::Malformed, "{}", output.escape_ascii());
-        let is_as_new = is_listening && self.server.data.databases.key_count() == 0;
+        let is_as_new = is_listening && self.server.data.databases().key_count() == 0;
         self.inputs_left = if is_as_new { self.inputs_left - 1 } else { 0 };
     }
 }

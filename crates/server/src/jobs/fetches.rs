@@ -30,7 +30,7 @@ impl Fetches {
         if self.0.is_empty() {
             return;
         }
-        let reads_directly = server.data.store.reads_directly();
+        let reads_directly = server.data.reads_directly();
         let needs_own_thread =
             |(_, misses): &mut (_, Misses)| !reads_directly || !misses.is_single_record();
         self.0
@@ -49,7 +49,7 @@ fn start_alone(
 ) {
     let worker = Arc::clone(worker);
     let fetch = move |server: &Arc<Server>| {
-        server.data.store.fetch(misses);
+        server.data.fetch(misses);
         worker.send(Message::Fetched(vec![client]));
     };
     server.jobs.fetch(server, Box::new(fetch));
@@ -62,7 +62,7 @@ fn start_shared(
 ) {
     let worker = Arc::clone(worker);
     let fetch = move |server: &Arc<Server>| {
-        server.data.store.fetch_directly(requests.iter_mut().map(|(_, misses)| misses));
+        server.data.fetch_directly(requests.iter_mut().map(|(_, misses)| misses));
         let done = requests.extract_if(.., |(_, misses)| misses.is_empty());
         worker.send(Message::Fetched(done.map(|(client, _)| client).collect()));
         requests.into_iter().for_each(|request| start_alone(server, &worker, request));

@@ -11,7 +11,7 @@ use aryavarth_server::Server;
 
 pub fn arm(server: &Server) {
     let Some(file) = std::env::var_os("PLANTED_PANIC").map(PathBuf::from) else { return };
-    let store = server.data.store.clone();
+    let store = server.data.store_for_tests().clone();
     std::thread::spawn(move || {
         while store.is_empty() {
             std::thread::sleep(Duration::from_millis(1));

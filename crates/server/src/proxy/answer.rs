@@ -32,7 +32,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     let Some(received) = decode(body) else { return Bytes::new() };
     let Received { protocol, database, user, condition, requests } = received;
     let selected = if user.is_none() { database.unstaged() } else { database };
-    if server.data.databases.find(i64::from(selected.0)).is_none() {
+    if server.data.databases().find(i64::from(selected.0)).is_none() {
         return Bytes::from_static(
             b"-ERR DB index is out of range: give all nodes the same setting `databases`\r\n",
         );
@@ -53,7 +53,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
         replies
     };
     let response = run_under(server, condition, run).await;
-    peer_replies::count(&server.data.memory, response.unwrap_or_default())
+    peer_replies::count(server.data.memory(), response.unwrap_or_default())
 }
 
 /// Runs requests if their condition holds. `None` if they were interrupted.

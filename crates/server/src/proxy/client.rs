@@ -80,7 +80,7 @@ async fn forward_within(
                     None if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
                     None => {}
                 },
-                Answer::Retry(_) if server.data.shutdown.is_closing() => {
+                Answer::Retry(_) if server.data.shutdown().is_closing() => {
                     return PeerReplies::unread().bytes;
                 }
                 Answer::Retry(why) => hint = named(&member, &why),
@@ -153,7 +153,7 @@ pub(super) async fn ask(
         member
             .pass_on(leader, body.clone(), longest)
             .await
-            .map(|it| peer_replies::count(&server.data.memory, it))
+            .map(|it| peer_replies::count(server.data.memory(), it))
     };
     match replies {
         Ok(replies) if !replies.is_empty() => match reason_to_retry(&replies) {

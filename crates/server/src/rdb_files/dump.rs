@@ -85,11 +85,12 @@ impl Dump {
             }
             // First, as it may switch on the feed, which gets all later changes of the libraries.
             let observed = observe();
-            let keyspace = |database| (database, server.data.databases.keyspace(database).clone());
+            let keyspace =
+                |database| (database, server.data.databases().keyspace(database).clone());
             let dump = Dump {
-                sequence: server.data.store.last_version(),
-                reader: Reader::new(&server.data.store)?,
-                databases: server.data.databases.all().map(keyspace).collect(),
+                sequence: server.data.last_version(),
+                reader: server.data.begin_dump()?,
+                databases: server.data.databases().all().map(keyspace).collect(),
                 catalog: server.catalog.for_snapshot(&server.data, &server.primary)?,
                 copy: None,
             };
@@ -108,8 +109,8 @@ impl Dump {
         if basis == Basis::Snapshot {
             return Dump::begin(server, queue_ids, observe);
         }
-        let copy = StoreCopy::reserve(&server.data.store);
-        let link = || (observe(), copy.link(&server.data.store));
+        let copy = StoreCopy::reserve(&server.data);
+        let link = || (observe(), copy.link(&server.data));
         let (mut dump, (observed, linked)) = Dump::begin(server, queue_ids, link)?;
         linked.map_err(io::Error::other)?;
         let copy = copy.open()?;

@@ -74,7 +74,7 @@ fn ways_out(error: &RdbError) -> &'static str {
 /// [`LoadError`]. The server must stop then.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
     // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
-    server.data.store.clock().unset();
+    server.data.expiry_clock().unset();
     let applier =
         Applier::open(&server.workers).map_err(|source| wrong(found.mark.path(), source))?;
     let mut loader = Loader {
@@ -91,8 +91,8 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
         path.clone_into(&mut loader.path);
         loader.file(number + 1 == found.files.len())?;
     }
-    server.data.store.clock().set(0);
-    server.data.store.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
+    server.data.expiry_clock().set(0);
+    server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
     super::divergence::note_files(&server.config.current());
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
@@ -102,7 +102,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     let seconds = server.loading.seconds();
     let skipped = loader.skipped;
     tracing::info!(
-        keys = server.data.databases.key_count(),
+        keys = server.data.databases().key_count(),
         skipped,
         seconds,
         "data of Redis loaded"

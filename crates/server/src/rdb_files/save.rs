@@ -55,7 +55,7 @@ struct SaveError {
 /// # Errors
 /// Why one of them is missing. The log and `INFO` show that, too.
 pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
-    let outcome = server.data.store.checkpoint().map_err(CommandError::from);
+    let outcome = server.data.checkpoint().map_err(CommandError::from);
     let outcome = outcome.and_then(|()| replace_file(server, at_shutdown));
     match &outcome {
         Ok(()) => server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed),
@@ -84,7 +84,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     unfinished.push(".tmp");
     let replace = || {
         let unlogged = server.checkpoints.unlogged_changes();
-        let (dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
+        let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
         let keys = write_file(&server.data, &dump, unfinished.as_ref(), at_shutdown)?;
         own_files::install(&config, unfinished.as_ref(), &path)?;
         server.checkpoints.set_saved(dump.sequence, unlogged);
@@ -99,11 +99,11 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
 }
 
 fn write_file(data: &Data, dump: &Dump, path: &Path, at_shutdown: AtShutdown) -> io::Result<u64> {
-    let proceed = || match at_shutdown == AtShutdown::Abort && data.shutdown.is_requested() {
+    let proceed = || match at_shutdown == AtShutdown::Abort && data.shutdown().is_requested() {
         true => Err(io::Error::other("the server is shutting down")),
         false => Ok(()),
     };
-    let config = data.config.current();
+    let config = data.config().current();
     let header = Header { sequence: Some(dump.sequence), lineage: own_files::lineage(&config) };
     let format = format(&config, dump, proceed)?;
     let (now, (name, mark)) = (clock::wall().as_secs().to_string(), header.setting());

@@ -53,7 +53,7 @@ pub(crate) fn prepare(server: &Server) {
     let saved = match Header::of(&path).sequence.filter(|_| is_own) {
         Some(sequence) => sequence,
         None if path.exists() || !config.save.is_empty() => Sequence(0),
-        None => server.data.store.last_version(),
+        None => server.data.last_version(),
     };
     server.checkpoints.set_saved(saved, 0);
     // Otherwise a server that restarts often would never reach a point.
@@ -73,7 +73,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         let mut pause = TICK;
-        while !server.data.shutdown.is_requested_within(pause) {
+        while !server.data.shutdown().is_requested_within(pause) {
             let begins = is_due(&server) && server.checkpoints.begin().is_ok();
             let has_failed = begins && save(&server, AtShutdown::Abort).is_err();
             pause = if has_failed { RETRY_DELAY } else { TICK };

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aryavarth::{Keyspace, KvStore, Options};
+use aryavarth_data::Data;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The folder in the directory of the store.
@@ -29,12 +30,12 @@ pub(crate) fn remove_store_copy(directory: &Path) {
 
 impl StoreCopy {
     /// Waits until no other copy is being opened.
-    pub fn reserve(store: &KvStore) -> StoreCopy {
-        StoreCopy { directory: store.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
+    pub fn reserve(data: &Data) -> StoreCopy {
+        StoreCopy { directory: data.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
     }
 
-    pub fn link(&self, store: &KvStore) -> aryavarth::Result<()> {
-        store.backup(self.directory.join(FOLDER)).map(drop)
+    pub fn link(&self, data: &Data) -> aryavarth::Result<()> {
+        data.copy_store(self.directory.join(FOLDER)).map(drop)
     }
 
     /// Builds the index of the copy, which may take long.

@@ -57,7 +57,7 @@ pub(crate) fn send(
 
 /// Returns the number of keys.
 fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
-    let (mut dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
+    let (mut dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
     if content == Content::Functions {
         dump.databases.clear();
     }

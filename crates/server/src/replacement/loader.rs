@@ -99,14 +99,14 @@ impl<'s> Loader<'s> {
     }
 
     fn select(&mut self, number: &[u8], offset: u64) -> CommandResult {
-        let (databases, number) = (&self.server.data.databases, integer::parse_i64(number));
+        let (databases, number) = (self.server.data.databases(), integer::parse_i64(number));
         self.database = number.and_then(|number| databases.find(number)).ok_or_else(|| {
             CommandError::new(format!(
                 "ERR the new data has database {}, which this server lacks: raise `databases`",
                 number.unwrap_or(-1)
             ))
         })?;
-        databases.open_staged(&self.server.data.store, self.database)?;
+        self.server.data.open_staged(self.database)?;
         self.applier.add(&cmd("SELECT").number(self.database.0.into()), offset);
         Ok(())
     }

@@ -10,10 +10,8 @@ use aryavarth_connections::clients::UnblockReply;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
-pub(super) use aryavarth_topology::replacement::Phase;
 use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
 use aryavarth_topology::{Database, NodeId};
-use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
@@ -21,6 +19,8 @@ use super::ENDED;
 use crate::loading::{Access, Loading};
 use crate::server::Server;
 use crate::topology_settings;
+
+pub(super) use aryavarth_topology::replacement::Phase;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -74,13 +74,13 @@ pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
 /// # Errors
 /// If the mark is corrupt.
 pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
-    let stored = data.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+    let stored = data.databases().staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
             let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
             mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
         }
-        None if data.databases.all_staged().is_empty() => return Ok(()),
+        None if data.databases().all_staged().is_empty() => return Ok(()),
         None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Vec::new() },
     };
     *loading.stored_mark.lock() = Some(mark.text());
@@ -144,12 +144,11 @@ fn replace_stored(
             Some(text) => batch.set(REPLACEMENT, text),
             None => batch.remove(REPLACEMENT),
         };
-        let proposed = data.write_queues.of(QueueId::FIRST).lock().propose(batch);
-        data.await_commit(proposed)?;
+        data.commit_locked(batch, Vec::new())?;
         *loading.stored_mark.lock() = new;
         Ok(())
     })?;
-    Ok(data.store.sync()?)
+    Ok(data.sync()?)
 }
 
 /// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an

@@ -70,7 +70,7 @@ pub(crate) fn begin(
     while Mark::current(server.cluster.as_deref(), &server.loading).is_some()
         || !server.loading.claim(staging)
     {
-        if !keeps_waiting() || server.data.shutdown.is_requested_within(TICK) {
+        if !keeps_waiting() || server.data.shutdown().is_requested_within(TICK) {
             staging.end();
             return Err(BUSY);
         }
@@ -79,7 +79,7 @@ pub(crate) fn begin(
 }
 
 fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
-    server.data.databases.open_staged(&server.data.store, Database::FIRST)?;
+    server.data.open_staged(Database::FIRST)?;
     let preparing = Mark::own(server.cluster.as_deref(), staging, Phase::Preparing);
     mark::replace(server, None, Some(&preparing))?;
     // Jobs that began before may still write.
@@ -141,7 +141,7 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
-    let (needed, free) = (staging.longest_command() + recorded, data.store.space()?.free);
+    let (needed, free) = (staging.longest_command() + recorded, data.disk_space()?.free);
     if needed <= free {
         return Ok(());
     }
@@ -174,7 +174,7 @@ pub(crate) fn abort(server: &Server, staging: &Staging) {
 pub(crate) fn await_discarded(server: &Server) {
     let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
     while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
-        if server.data.shutdown.is_requested_within(TICK) {
+        if server.data.shutdown().is_requested_within(TICK) {
             return;
         }
     }
@@ -185,7 +185,7 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
     let is_running = |mark: Mark| mark.id == staging.id() && mark.phase != Phase::Discarding;
     while mark::observe(server).is_some_and(is_running) {
         heartbeat();
-        if server.data.shutdown.is_requested_within(TICK) {
+        if server.data.shutdown().is_requested_within(TICK) {
             return false;
         }
     }
@@ -193,7 +193,7 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
 }
 
 fn await_propagation(data: &Data) {
-    if data.cluster.is_some() {
-        data.shutdown.is_requested_within(PROPAGATION_DELAY);
+    if data.cluster().is_some() {
+        data.shutdown().is_requested_within(PROPAGATION_DELAY);
     }
 }

@@ -32,14 +32,13 @@ pub(super) struct InPhase<'s> {
 
 impl Duty for InPhase<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.data.cluster.as_deref(), self.loading, &self.mark)
+        mark::confirm(self.data.cluster(), self.loading, &self.mark)
             .map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
-        self.data.shutdown.is_requested()
-            || Mark::current(self.data.cluster.as_deref(), self.loading).as_ref()
-                != Some(&self.mark)
+        self.data.shutdown().is_requested()
+            || Mark::current(self.data.cluster(), self.loading).as_ref() != Some(&self.mark)
     }
 }
 
@@ -68,12 +67,12 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
         // The next phase cannot run while this node holds the lock in this term. So a late request cannot
         // remove keys that were moved.
         mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
-        let staged = server.data.databases.all_staged();
+        let staged = server.data.databases().all_staged();
         match mark.phase {
             Phase::Staging => Err(OTHER_PHASE),
             Phase::Preparing | Phase::Discarding => remove(&server.data, &led, &staged),
             Phase::Removing => unannounced(server, || {
-                remove(&server.data, &led, &server.data.databases.all().collect::<Vec<_>>())
+                remove(&server.data, &led, &server.data.databases().all().collect::<Vec<_>>())
             }),
             Phase::Moving => unannounced(server, || move_staged(&server.data, &led, &staged)),
         }
@@ -97,17 +96,17 @@ fn remove(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
 
 fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
     let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
-        if data.shutdown.is_requested() {
+        if data.shutdown().is_requested() {
             return Err(STOPS);
         }
-        let to = data.databases.keyspace(Database(from.number().0).unstaged()).number();
+        let to = data.databases().keyspace(Database(from.number().0).unstaged()).number();
         batch.in_keyspace(from.number()).remove(key);
         from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
         Ok(())
     };
     match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {
         None => Ok(()),
-        Some(error) if data.config.current().skip_unreadable == Switch::Yes => {
+        Some(error) if data.config().current().skip_unreadable == Switch::Yes => {
             tracing::warn!(%error, "skipped: a corrupt record of the new data");
             Ok(())
         }

@@ -56,7 +56,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
                     RETRY_DELAY
                 }
             };
-            if server.data.shutdown.is_requested_within(pause) {
+            if server.data.shutdown().is_requested_within(pause) {
                 return;
             }
         }

@@ -151,7 +151,7 @@ impl Detached {
         let charged = cx.turn.access.copies.taken() + cx.turn.unit.memory().taken();
         drop(turn);
         drop(private);
-        let memory = server.data.memory.hold(if batch.is_empty() { 0 } else { charged });
+        let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });
         (outcome, Finished { ahead: log.take(), batch, notes, effects, memory })
     }
 
@@ -196,16 +196,15 @@ impl Detached {
         lock: &WriteLock<'_>,
         batches: Vec<WriteBatch>,
     ) -> CommandResult {
-        let queue = data.write_queues.of(self.queue_id);
         let first = batches.first().and_then(|batch| batch.operations().next());
         if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
-            lock.add_collection(&mut queue.lock(), id);
+            lock.add_collection(self.queue_id, id);
         }
         let mut earlier = None;
         for batch in batches {
-            let mut state = queue.lock();
+            let mut state = data.lock_queue(self.queue_id);
             // On a busy machine the lease may expire for a moment. Only the root needs it.
-            if data.cluster.is_some() && !state.is_in_term(self.term) {
+            if data.cluster().is_some() && !state.is_in_term(self.term) {
                 return Err(LOST);
             }
             let proposed = state.propose(batch);
@@ -230,16 +229,16 @@ impl Detached {
         batch: WriteBatch,
         notes: Vec<Note>,
     ) -> Result<Option<BatchId>, CommandError> {
-        let is_here = |key: &[u8]| data.write_queues.queue_of(key) == self.queue_id;
-        let mut state = data.write_queues.of(self.queue_id).lock();
-        if data.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
+        let is_here = |key: &[u8]| data.queue_of(key) == self.queue_id;
+        let mut state = data.lock_queue(self.queue_id);
+        if data.has_several_queues() && !keys.iter().all(|key| is_here(key)) {
             return Err(LOST);
         }
-        self.confirm(data.cluster.as_deref())?;
+        self.confirm(data.cluster())?;
         if batch.is_empty() {
             return Ok(None);
         }
-        if let Some(cluster) = &data.cluster {
+        if let Some(cluster) = data.cluster() {
             let local = cluster.shards.of(self.queue_id.shard());
             let leads = local.lease().is_some_and(|lease| lease.term == self.term);
             if !leads

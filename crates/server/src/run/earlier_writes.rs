@@ -60,7 +60,7 @@ impl EarlierWrites {
     /// Whether it is pointless to wait longer.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
-            || self.data.cluster.is_some() && self.data.shutdown.is_requested()
+            || self.data.cluster().is_some() && self.data.shutdown().is_requested()
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
@@ -72,28 +72,27 @@ impl EarlierWrites {
 
     /// Waits until all earlier writes have completed, at most until the timeout.
     async fn completed(&self) {
-        let queues = &self.data.write_queues;
         for &batch in &self.written {
-            while !queues.is_complete(batch) && !self.is_over() {
-                let _ = tokio::time::timeout(self.pause(), queues.completion(batch)).await;
+            while !self.data.is_complete(batch) && !self.is_over() {
+                let _ = tokio::time::timeout(self.pause(), self.data.completion(batch)).await;
             }
         }
     }
 
     fn is_complete(&self) -> bool {
-        self.written.iter().all(|batch| self.data.write_queues.is_complete(*batch))
+        self.written.iter().all(|batch| self.data.is_complete(*batch))
     }
 
     /// Whether all earlier writes are committed.
     fn has_succeeded(&self) -> bool {
-        let has_failed = |batch: &BatchId| self.data.write_queues.has_failed(*batch);
+        let has_failed = |batch: &BatchId| self.data.has_failed(*batch);
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 
     /// Blocks the thread until the writes are synced, on a single server. Returns whether they are.
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
-        self.data.write_queues.block_until(QueueId::FIRST, is_done);
+        self.data.block_until(QueueId::FIRST, is_done);
         let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
         self.has_succeeded() && self.sync_queue.sync_now(left)
     }
@@ -101,8 +100,9 @@ impl EarlierWrites {
     /// Syncs the writes on this node of a cluster. Returns whether they are synced.
     pub async fn sync(&self) -> bool {
         self.completed().await;
-        let (has_succeeded, store) = (self.has_succeeded(), self.data.store.clone());
-        let synced = tokio::task::spawn_blocking(move || store.sync().is_ok()).await;
+        let has_succeeded = self.has_succeeded();
+        let data = Arc::clone(&self.data);
+        let synced = tokio::task::spawn_blocking(move || data.sync().is_ok()).await;
         has_succeeded && synced.unwrap_or(false)
     }
 
@@ -113,7 +113,7 @@ impl EarlierWrites {
             // Unknown before the writes have completed.
             return 0;
         }
-        let Some(cluster) = &self.data.cluster else { return 0 };
+        let Some(cluster) = self.data.cluster() else { return 0 };
         let (mark, begun) = (Mark::now(cluster), clock::monotonic());
         let feed = &self.feed;
         // A replica that comes later gets these writes with its snapshot.

@@ -22,7 +22,7 @@ use aryavarth_data::handles::context::Mode;
 use aryavarth_data::write_lock::{WriteLock, lock_records};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::elements::CollectionId;
-use aryavarth_write_path::{BatchId, Locked, QueueIds};
+use aryavarth_write_path::{Locked, QueueIds};
 
 use super::detached::{Detached, Finished};
 use super::{corruption, observers};
@@ -87,7 +87,7 @@ impl LongCommand {
         let (mut lock, start) = (None, reply.buffer().len());
         if self.writes() {
             lock = Some(self.lock(server)?);
-            self.detached.snapshot = Some(server.data.store.snapshot()?);
+            self.detached.snapshot = Some(server.data.snapshot()?);
         } else if !self.detached.spec.is_about_server {
             self.detached.snapshot = Some(self.take_snapshot(&server.data)?);
         }
@@ -123,53 +123,41 @@ impl LongCommand {
     /// The queues of the keys that the command may read.
     fn queue_ids(&self, data: &Data) -> QueueIds {
         match self.has_other_keys {
-            true => data.write_queues.queue_ids(),
+            true => data.queue_ids(),
             false => QueueIds::only(self.detached.queue_id),
         }
     }
 
     /// A snapshot that has all earlier writes.
     fn take_snapshot(&self, data: &Data) -> Result<Snapshot, CommandError> {
-        let earlier = self.queue_ids(data).filter_map(|queue_id| {
-            let mut state = data.write_queues.of(queue_id).lock();
-            state.flush();
-            state.newest_uncommitted()
-        });
-        data.await_all(&earlier.collect::<Vec<BatchId>>())?;
+        data.await_earlier_writes(self.queue_ids(data))?;
         // Long entries of a replicated log are applied in several steps.
-        let is_clustered = data.cluster.is_some();
+        let is_clustered = data.cluster().is_some();
         let _lock = is_clustered
-            .then(|| lock_records(data.cluster.as_deref(), self.detached.queue_id))
+            .then(|| lock_records(data.cluster(), self.detached.queue_id))
             .transpose()?;
-        Ok(data.store.snapshot()?)
+        Ok(data.snapshot()?)
     }
 
     /// Locks the keys of the command, or all if they are unknown.
     fn lock<'s>(&self, server: &'s Server) -> Result<WriteLock<'s>, CommandError> {
         let keys = self.keys();
         if self.has_other_keys || keys.is_empty() {
-            return WriteLock::take(
-                &server.data,
-                server.data.write_queues.queue_ids(),
-                Locked::All,
-            );
+            return WriteLock::take(&server.data, server.data.queue_ids(), Locked::All);
         }
         let locked = Locked::keys(keys.iter().copied());
         let lock = WriteLock::take(&server.data, self.queue_ids(&server.data), locked)?;
         if keys.len() <= MAX_LOOKED_UP
             && let Ok(ids) = self.collections(&server.data, &keys)
         {
-            lock.set_collections(
-                &mut server.data.write_queues.of(self.detached.queue_id).lock(),
-                ids,
-            );
+            lock.set_collections(self.detached.queue_id, ids);
         }
         Ok(lock)
     }
 
     /// The large collections at these keys.
     fn collections(&self, data: &Data, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
-        let reader = data.databases.keyspace(self.detached.database).reader();
+        let reader = data.databases().keyspace(self.detached.database).reader();
         let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
         keys.iter()
             .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())

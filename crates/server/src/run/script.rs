@@ -115,7 +115,7 @@ impl Program {
             return Err(MAY_WRITE);
         }
         let ignores_limit = flags.contains(Flags::ALLOW_OOM) || flags.contains(Flags::NO_WRITES);
-        if !ignores_limit && cx.server().data.limit.refuses_scripts_of(cx.session.sender()) {
+        if !ignores_limit && cx.server().data.refuses_scripts_of(cx.session.sender()) {
             return Err(OUT_OF_MEMORY);
         }
         Ok(())

@@ -17,19 +17,20 @@ use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
-use aryavarth_write_path::{State, WatchFlag, WriteQueues, planted};
+use aryavarth_write_path::{State, WatchFlag, planted};
 
-pub(crate) use self::long::is_long;
 use super::unit::Allowance;
 use super::{Resolver, denial};
 use crate::proxy::replicated::Replicated;
-use crate::run::ServerContext;
-use crate::server::Server;
+use crate::run::{ServerContext, Turn};
+
+pub(crate) use self::long::is_long;
 
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =
@@ -106,8 +107,7 @@ pub(crate) fn run(
         cx.data().limits().make_room_for(transaction.memory());
     }
     let (watched, flag) = (cx.session.watched(), cx.session.watch_flag());
-    let are_unchanged =
-        are_unchanged(&cx.server().data.write_queues, watched, flag, cx.turn.access.now());
+    let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script() || cx.turn.access.attempt.is_running();
     if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
@@ -282,7 +282,7 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
             // A wrong number changes nothing.
             let number = integer::parse_i64(&args[1]);
             database =
-                number.and_then(|it| cx.server().data.databases.find(it)).unwrap_or(database);
+                number.and_then(|it| cx.server().data.databases().find(it)).unwrap_or(database);
         }
         let keys = spec.key_names(&args);
         cx.data().in_database(database, |cx| cx.probe(keys))?;
@@ -297,26 +297,21 @@ pub(crate) fn aborted(why: &str) -> CommandError {
 }
 
 /// Ends a transaction whose `EXEC` was refused.
-pub(crate) fn abort(session: &mut Session, server: &Server) {
+pub(crate) fn abort(session: &mut Session, turn: &mut Turn<'_>) {
     session.end_transaction();
-    server.unwatch(session.take_watched());
+    turn.unwatch(session);
+    turn.access.release_queue();
 }
 
 /// Whether no watched key was written to or has expired meanwhile.
-fn are_unchanged(
-    write_queues: &WriteQueues,
-    watched: &WatchedKeys,
-    flag: &WatchFlag,
-    now: UnixMillis,
-) -> bool {
+fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
     if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
         return false;
     }
     // After a split of the shard, the old queue does not detect writes to the key.
-    let has_moved = |(_, key, watched): (Database, &[u8], Watched)| {
-        write_queues.queue_of(key) != watched.queue_id
-    };
-    !write_queues.are_several() || !watched.iter().any(has_moved)
+    let has_moved =
+        |(_, key, watched): (Database, &[u8], Watched)| data.queue_of(key) != watched.queue_id;
+    !data.has_several_queues() || !watched.iter().any(has_moved)
 }
 
 /// Records that a queued command is no longer permitted, and returns its error.

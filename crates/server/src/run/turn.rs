@@ -74,7 +74,7 @@ impl<'s> Turn<'s> {
     /// Whether reads are likely to need the disk.
     #[inline(always)]
     pub fn is_cold(&self) -> bool {
-        self.access.data.store.exceeds_memory() || self.cold_reads.is_active(self.began)
+        self.access.data.exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
     /// Takes the misses of this thread, for a fetch after which the same request runs again.

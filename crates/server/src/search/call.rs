@@ -31,7 +31,7 @@ pub(crate) fn call_of(
     // The part of another node's search runs on one of the few threads for all jobs.
     let always_delays = holds_keys || cx.session.sender() == Sender::Node;
     let access = &cx.turn.access;
-    let is_replicated = data.cluster.is_some() && !data.is_sharded();
+    let is_replicated = data.cluster().is_some() && !data.is_sharded();
     let mut call = Call {
         client: Arc::clone(cx.session.caller().flags),
         sender: cx.session.sender(),

@@ -52,7 +52,7 @@ pub(crate) fn ask(
     if !cx.server().data.charge(cx.session.sender()).take(bytes) {
         return Err(NO_MEMORY);
     }
-    let memory = cx.server().data.memory.hold(bytes);
+    let memory = cx.server().data.memory().hold(bytes);
     let question =
         Question { call: call_of(cx, &definition)?, definition, words: OwnedRequest::copy(args) };
     cx.offload(reply, move |server, reply| {

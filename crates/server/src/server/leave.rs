@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
-use aryavarth_write_path::{QueueGuard, QueueId, WatchFlag};
+use aryavarth_write_path::{QueueId, WatchFlag};
 
 use super::Server;
 use crate::proxy::watch;
@@ -36,7 +36,7 @@ impl Server {
     /// Stops to watch keys that were [taken](Session::take_watched) from a session. Meanwhile, writes
     /// may raise the flag, which has no effect any more.
     pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
-        let mut guard = QueueGuard::new(&self.data.write_queues);
+        let mut guard = self.data.queue_guard();
         self.unwatch_by(watched, |queue_id, key, flag| guard.lock(queue_id).unwatch(key, flag));
     }
 
@@ -56,7 +56,7 @@ impl Server {
             return;
         }
         self.jobs.run_in_background(Box::new(move |server| {
-            let mut guard = QueueGuard::new(&server.data.write_queues);
+            let mut guard = server.data.queue_guard();
             for (number, (_, key, Watched { queue_id, .. })) in watched.iter().enumerate() {
                 if number % WHILE_LOCKED == 0 {
                     guard.release();

@@ -45,9 +45,7 @@ impl Server {
             self.notifier.set_events(changes.after.notify_keyspace_events);
         }
         if changes.differ(|config| (config.maxmemory, config.maxmemory_policy)) {
-            let (limit, policy) = (changes.after.maxmemory, changes.after.maxmemory_policy);
-            self.data.eviction.follow(limit, policy, &self.data.store);
-            self.data.limit.apply(&self.data, limit, policy);
+            self.data.set_limit(changes.after.maxmemory, changes.after.maxmemory_policy);
         }
         if changes.differ(|config| config.durability) {
             self.log.durability.set(changes.after.durability);

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use aryavarth::KvStore;
 use aryavarth_cluster::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
 use aryavarth_connections::net::Workers;
+use aryavarth_data::Data;
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -20,6 +22,7 @@ use crate::server::Server;
 pub(crate) struct NodeBuilder {
     runtime: Runtime,
     options: ClusterOptions,
+    store: KvStore,
     completion_task: CompletionTask,
 }
 
@@ -28,6 +31,7 @@ impl NodeBuilder {
     pub fn new(
         options: ClusterOptions,
         runtime: Runtime,
+        store: KvStore,
         metrics: &Arc<LogMetrics>,
     ) -> (NodeBuilder, WriteQueues, Clustered) {
         let shards = Arc::new(LocalShards::default());
@@ -39,19 +43,14 @@ impl NodeBuilder {
             views: Arc::new(Views::default()),
             runtime: runtime.handle().clone(),
         };
-        (NodeBuilder { runtime, options, completion_task }, write_queues, clustered)
+        (NodeBuilder { runtime, options, store, completion_task }, write_queues, clustered)
     }
 
     /// Starts the node.
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
-        self.runtime.spawn(complete_batches(
-            self.completion_task,
-            &server.data.write_queues,
-            &server.workers,
-        ));
-        let parts =
-            (server.data.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
+        let parts = (self.store, Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
         let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
         // Set once.
@@ -83,12 +82,12 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
 /// Completes batches once they are committed, and wakes the workers.
 pub(crate) fn complete_batches(
     completion_task: CompletionTask,
-    write_queues: &WriteQueues,
+    data: &Data,
     workers: &Workers,
 ) -> impl Future<Output = ()> + Send + 'static {
     let workers = workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.completed());
-    completion_task.run(write_queues.clone(), wake)
+    data.complete_batches(completion_task, wake)
 }
 
 /// A write queue for each possible shard, and the task that completes their batches.

@@ -40,7 +40,7 @@ pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats)
 /// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
 /// stopped, as a command may still be on its way.
 pub(crate) fn recall_forwarded(data: &Data) {
-    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
+    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
         return;
     };
     let Some(member) = cluster.member() else { return };

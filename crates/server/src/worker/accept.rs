@@ -124,7 +124,7 @@ impl Connections {
 
     /// The login of a connection that a follower passes on, or the error that refuses it.
     fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
-        let database = self.server.data.databases.find(handover.database.0.into());
+        let database = self.server.data.databases().find(handover.database.0.into());
         database.ok_or("ERR DB index is out of range")?;
         self.server.admit(&handover.origin)?;
         Ok(handover.log_in(&self.server.acl)?)

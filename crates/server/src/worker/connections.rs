@@ -127,7 +127,9 @@ impl Connections {
     /// Sends the replies that may be sent `now`.
     pub fn send(&mut self, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
-        connection.output.release(&self.server.data.write_queues, connection.session.protocol());
+        connection
+            .output
+            .release(|queue_id| self.server.data.outcomes(queue_id), connection.session.protocol());
         connection.note_waits(&self.server.diagnostics, &self.server.stats, self.number, now);
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
@@ -248,8 +250,7 @@ impl Connections {
     /// Removes the command of a connection from those that wait for keys, if it is one.
     pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
         let key_wait = self.forget_key_wait(token)?;
-        let queue = self.server.data.write_queues.of(key_wait.queue_id);
-        queue.lock().waiters().remove(&key_wait.waiter);
+        self.server.data.remove_waiter(key_wait.queue_id, &key_wait.waiter);
         Some(key_wait)
     }
 
@@ -273,7 +274,7 @@ impl Connections {
         connection.socket.close();
         self.server.leave(&mut connection.session);
         self.server.clients.remove(connection.client().id());
-        self.server.data.memory.change(connection.counted, 0);
+        self.server.data.memory().change(connection.counted, 0);
         // Lists of the worker may still contain the token.
         self.handle.connections().fetch_sub(1, Ordering::Relaxed);
     }

@@ -30,7 +30,7 @@ impl Connections {
         if !connection.session.sender().is_trusted() {
             connection.client().report_memory(memory);
         }
-        self.server.data.memory.change(counted, memory);
+        self.server.data.memory().change(counted, memory);
         if memory > counted {
             self.evict();
         }
@@ -39,8 +39,8 @@ impl Connections {
     /// Disconnects the clients with the largest buffers while the total exceeds the limit.
     pub(super) fn evict(&mut self) {
         let limit = self.server.config.hot().clients_memory();
-        let limit = self.server.data.memory.budget(limit).limit;
-        if self.server.data.memory.total() <= limit {
+        let limit = self.server.data.memory().budget(limit).limit;
+        if self.server.data.memory().total() <= limit {
             return;
         }
         for victim in self.server.clients.evict(limit) {

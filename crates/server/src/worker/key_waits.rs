@@ -47,15 +47,9 @@ impl Worker {
 
     /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
     pub(super) fn check_awaited_streams(&mut self) {
-        let (server, now) = (Arc::clone(&self.server), self.server.data.store.now());
-        for queue_id in server.data.write_queues.in_use() {
-            // A busy queue is checked next time.
-            let state = server.data.write_queues.of(queue_id).try_lock();
-            if state.is_some_and(|mut state| {
-                state.waiters().touch_expired(now) || state.waiters().has_written()
-            }) {
-                self.serve_waiters(queue_id);
-            }
+        let server = Arc::clone(&self.server);
+        for queue_id in server.data.queues_with_due_waiters() {
+            self.serve_waiters(queue_id);
         }
     }
 

@@ -80,8 +80,9 @@ fn server(sky: &Sky) -> Arc<Server> {
     let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
     let slow =
         |shard| Arc::new(SlowLog(QueueId::of(ShardId(shard)), Arc::clone(sky))) as Arc<dyn Log>;
-    Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap().write_queues =
-        WriteQueues::new(Routing::FirstByte { count: 2 }, [slow(1), slow(2)]);
+    Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
+        .unwrap()
+        .replace_queues(WriteQueues::new(Routing::FirstByte { count: 2 }, [slow(1), slow(2)]));
     server
 }
 
@@ -89,20 +90,17 @@ fn server(sky: &Sky) -> Arc<Server> {
 fn answers(lines: &[&str]) -> Vec<String> {
     let sky = Sky::default();
     let server = server(&sky);
-    let ground = Ground::start(sky, server.data.store.clone(), server.data.write_queues.clone());
+    let ground = Ground::start(
+        sky,
+        server.data.store_for_tests().clone(),
+        server.data.queues_for_tests().clone(),
+    );
     let mut connection = ManualWorker::new(&server).unwrap();
     let script: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
     assert_eq!(connection.send(script.as_bytes()), IdleState::Listening);
     let (output, _) = connection.finish();
     ground.end();
-    assert!(
-        server.data.write_queues.queue_ids().all(|queue_id| server
-            .data
-            .write_queues
-            .of(queue_id)
-            .lock()
-            .is_quiet())
-    );
+    assert!(server.data.queue_ids().all(|queue_id| server.data.is_quiet(queue_id)));
     let text = String::from_utf8(output).unwrap();
     text.split_terminator("\r\n").map(str::to_owned).collect()
 }
@@ -122,7 +120,11 @@ fn a_write_that_waits_for_its_log_is_slow() {
     connection.ask(b"SET 0 a\r\n");
     assert_eq!(server.stats.waits(Kind::Write).count(), 0);
     std::thread::sleep(wait);
-    let ground = Ground::start(sky, server.data.store.clone(), server.data.write_queues.clone());
+    let ground = Ground::start(
+        sky,
+        server.data.store_for_tests().clone(),
+        server.data.queues_for_tests().clone(),
+    );
     assert_eq!(connection.send(b"GET 0\r\n"), IdleState::Listening);
     ground.end();
     let (writes, reads) = (server.stats.waits(Kind::Write), server.stats.waits(Kind::Read));
@@ -166,12 +168,16 @@ fn a_transaction_stays_with_its_queue() {
 fn only_commands_that_write_a_locked_key_wait() {
     let sky = Sky::default();
     let server = server(&sky);
-    let ground = Ground::start(sky, server.data.store.clone(), server.data.write_queues.clone());
+    let ground = Ground::start(
+        sky,
+        server.data.store_for_tests().clone(),
+        server.data.queues_for_tests().clone(),
+    );
     let mut connection = ManualWorker::new(&server).unwrap();
     let push = format!("RPUSH 1{}\r\n", " item".repeat(1_000));
     (0..20).for_each(|_| _ = connection.send(push.as_bytes()));
     let lock = || {
-        let queue_ids = QueueIds::only(server.data.write_queues.queue_of(b"1"));
+        let queue_ids = QueueIds::only(server.data.queue_of(b"1"));
         WriteLock::take(&server.data, queue_ids, Locked::keys([&b"1"[..]])).unwrap()
     };
     let held = lock();

@@ -120,7 +120,7 @@ fn may_receive(
 }
 
 fn is_led_elsewhere(data: &Data, channel: &[u8]) -> bool {
-    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
+    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
         return false;
     };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };

@@ -74,9 +74,9 @@ fn the_release_of_a_lock_wakes_and_so_does_a_busy_script() {
 fn a_completed_batch_wakes_the_writers_of_a_full_queue() {
     let mut server = server();
     let data = Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap();
-    data.write_queues = fake::write_queues(1);
+    data.replace_queues(fake::write_queues(1));
     let mut sleeper = Sleeper::new(&server);
-    let queue = server.data.write_queues.of(QueueId::FIRST);
+    let queue = server.data.queues_for_tests().of(QueueId::FIRST);
     let mut batch = WriteBatch::new();
     batch.set("long", vec![0_u8; 5 << 20]);
     let proposed = queue.lock().propose(batch);
@@ -105,9 +105,9 @@ fn the_end_of_an_excess_of_data_wakes() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
     let data = &server.data;
-    let limit_to = |bytes| data.limit.apply(data, Bytes(bytes), EvictionPolicy::AllKeysRandom);
+    let limit_to = |bytes| data.set_only_limit(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
-    data.store.set("long", vec![0_u8; 10_000]).unwrap();
+    data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));
 }

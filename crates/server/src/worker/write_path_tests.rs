@@ -200,8 +200,9 @@ fn server(log: Option<Arc<Whim>>) -> Arc<Server> {
     let disk = Arc::new(SimDisk::new());
     let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
     if let Some(log) = log {
-        Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap().write_queues =
-            WriteQueues::new(Routing::One, [log as Arc<dyn Log>]);
+        Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
+            .unwrap()
+            .replace_queues(WriteQueues::new(Routing::One, [log as Arc<dyn Log>]));
     }
     server
 }
@@ -225,7 +226,7 @@ impl World {
 
     /// As in a cluster, clients wait until all batches of an earlier term have completed.
     fn ask(&mut self, commands: &[String]) {
-        let mut state = self.server.data.write_queues.of(QueueId::FIRST).lock();
+        let mut state = self.server.data.lock_queue(QueueId::FIRST);
         if state.lead(self.term) == Readiness::Pending {
             return;
         }
@@ -239,7 +240,7 @@ impl World {
     fn end(&mut self, fate: Fate) {
         let mut flying = self.log.flying();
         let Some((number, batch)) = flying.batches.pop_front() else { return };
-        let queue = self.server.data.write_queues.of(QueueId::FIRST);
+        let queue = self.server.data.queues_for_tests().of(QueueId::FIRST);
         if let Some(proposed) = batch {
             let fate = match fate {
                 // What comes after a batch that is missing is refused.
@@ -247,7 +248,7 @@ impl World {
                 fate => fate,
             };
             if matches!(fate, Fate::Committed | Fate::Lost { logged: true }) {
-                self.server.data.store.write_unsynced(&proposed.batch).unwrap();
+                self.server.data.store_for_tests().write_unsynced(&proposed.batch).unwrap();
                 self.logged.push((proposed.chain, number));
             } else {
                 flying.broken = Some(proposed.chain);
@@ -268,7 +269,7 @@ impl World {
     }
 
     fn write_elsewhere(&mut self, key: &str, value: &str) {
-        let mut state = self.server.data.write_queues.of(QueueId::FIRST).lock();
+        let mut state = self.server.data.lock_queue(QueueId::FIRST);
         if !state.is_quiet() {
             return;
         }
@@ -277,12 +278,12 @@ impl World {
         assert_eq!(state.lead(self.term), Readiness::Ready);
         let mut batch = WriteBatch::new();
         batch.set(key, value);
-        self.server.data.store.write_unsynced(&batch).unwrap();
+        self.server.data.store_for_tests().write_unsynced(&batch).unwrap();
         self.said.push(Said::Elsewhere(batch));
     }
 
     fn is_quiet(&self) -> bool {
-        let is_quiet = self.server.data.write_queues.of(QueueId::FIRST).lock().is_quiet();
+        let is_quiet = self.server.data.is_quiet(QueueId::FIRST);
         is_quiet && self.log.flying().batches.is_empty()
     }
 
@@ -300,7 +301,7 @@ impl World {
 
     fn end_all(&mut self) {
         while !self.is_quiet() {
-            self.server.data.write_queues.flush();
+            self.server.data.propose_all();
             self.end(Fate::Committed);
         }
     }
@@ -319,7 +320,7 @@ impl World {
             let (command, batch) = match said {
                 Said::Here(command, batch) => (command.as_str(), batch),
                 Said::Elsewhere(batch) => {
-                    alone.data.store.write_unsynced(batch).unwrap();
+                    alone.data.store_for_tests().write_unsynced(batch).unwrap();
                     continue;
                 }
             };

@@ -26,7 +26,7 @@ impl Cold {
             (config.durability, config.memory_budget) = (Durability::Os, Bytes(1));
         });
         let client = Connection::at_socket(machine.socket()).unwrap();
-        let _snapshot = machine.server().data.store.snapshot().unwrap();
+        let _snapshot = machine.server().data.snapshot().unwrap();
         let mut cold = Cold { _snapshot, disk, machine, client };
         let filler = "x".repeat(600);
         for (number, owner) in (0..50 * OWNERS).map(|it| (it / OWNERS, it % OWNERS)) {
@@ -38,9 +38,7 @@ impl Cold {
                 format!("SADD set:{owner} {number}:{filler}"),
             ]);
         }
-        eventually("the log exceeds its memory", || {
-            cold.machine.server().data.store.exceeds_memory()
-        });
+        eventually("the log exceeds its memory", || cold.machine.server().data.exceeds_memory());
         cold
     }
 
@@ -115,7 +113,7 @@ fn many_clients_get_their_own_values_from_shared_fetches() {
     let filler = |number| format!("SET filler:{number} {}", "x".repeat(50_000));
     cold.send(&(0..240).map(filler).collect::<Vec<_>>());
     cold.send(&["CONFIG SET memory-budget 6mb"]);
-    eventually("reads are direct", || cold.machine.server().data.store.reads_directly());
+    eventually("reads are direct", || cold.machine.server().data.reads_directly());
     let connect = |number| (number, Connection::at_socket(cold.machine.socket()).unwrap());
     let mut clients: Vec<_> = (10..50).map(connect).collect();
     let before = cold.disk.cold_reads_of(WORKERS);

@@ -106,7 +106,7 @@ fn flushall_waits_for_a_slow_reader() {
     });
     let mut client = machine.client();
     fill(&mut client, 100);
-    let reader = machine.server().data.store.reader();
+    let reader = machine.server().data.store_for_tests().reader();
     let flush = std::thread::spawn(move || run(&mut client, "FLUSHALL"));
     // Gives the command time to fail.
     std::thread::sleep(Duration::from_secs(6));

@@ -40,7 +40,7 @@ fn contents(machine: &Machine) -> String {
 fn filled(disk: &SimDisk, durability: Durability, data: &Pipeline) -> Machine {
     let machine = Machine::start(disk, durability);
     data.exec(&mut machine.client()).unwrap();
-    machine.server().data.store.sync().unwrap();
+    machine.server().data.sync().unwrap();
     machine
 }
 
@@ -60,7 +60,7 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
 
 /// Waits until the server has no staged key, and clients can remove keys.
 fn await_clean(machine: &Machine) {
-    let (store, mut client) = (&machine.server().data.store, machine.client());
+    let (store, mut client) = (machine.server().data.store_for_tests(), machine.client());
     eventually("the replacement ends", || {
         let is_staged =
             store.keyspaces().iter().any(|it| it.name.starts_with("staged") && it.len > 0);

@@ -25,7 +25,7 @@ fn a_failed_sync_is_reported_to_waiting_clients_and_stops_later_writes() {
         }
         assert_eq!(run(&mut client, "GET before").unwrap(), Value::BulkString(b"1".to_vec()));
         assert_eq!(run(&mut client, "GET later").unwrap(), Value::Nil);
-        let write_queues = &machine.server().data.write_queues;
+        let write_queues = machine.server().data.queues_for_tests();
         assert!(write_queues.of(QueueId::FIRST).lock().fence().is_some(), "health reports it");
     }
 }

@@ -161,15 +161,15 @@ fn who_never_reads_is_no_longer_read_from() {
     client.read(5);
     let gets = request(&[b"GET", b"large"]).repeat(100);
     client.send(&gets);
-    host.wait_until("a stall", |server| server.data.memory.total() > 4 << 20);
+    host.wait_until("a stall", |server| server.data.memory().total() > 4 << 20);
     let kind = client.send_for_ever(&gets);
     assert!(matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut), "{kind}");
-    let taken = host.server().data.memory.total();
+    let taken = host.server().data.memory().total();
     assert!((3 << 20..10 << 20).contains(&taken), "{taken} bytes are kept for it");
     host.assert_undisturbed();
     drop(client);
     host.wait_until("its end", |server| server.clients.count() == 0);
-    host.wait_until("its memory given back", |server| server.data.memory.total() == 0);
+    host.wait_until("its memory given back", |server| server.data.memory().total() == 0);
 }
 
 #[test]
@@ -181,9 +181,9 @@ fn who_reads_after_all_gets_everything() {
     let mut writer = client.stream.try_clone().unwrap();
     let gets = request(&[b"GET", b"large"]).repeat(400);
     let sender = std::thread::spawn(move || writer.write_all(&gets).unwrap());
-    host.wait_until("a stall", |server| server.data.memory.total() > 4 << 20);
+    host.wait_until("a stall", |server| server.data.memory().total() > 4 << 20);
     std::thread::sleep(Duration::from_millis(300));
-    assert!(host.server().data.memory.total() < 10 << 20);
+    assert!(host.server().data.memory().total() < 10 << 20);
     let reply = [&b"$65536\r\n"[..], &[b'x'; 64 << 10], b"\r\n"].concat();
     for number in 0..400 {
         assert!(client.read(reply.len()) == reply, "reply {number}");
@@ -279,7 +279,7 @@ fn names_of_channels_count_towards_the_memory_of_clients() {
     }
     host.wait_until("its end", |server| server.clients.count() == 0);
     assert_eq!(host.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
-    host.wait_until("its memory given back", |server| server.data.memory.total() == 0);
+    host.wait_until("its memory given back", |server| server.data.memory().total() == 0);
 }
 
 #[test]
@@ -334,8 +334,8 @@ fn half_a_request_is_none() {
     let sent: u64 = (1..whole.len() as u64).sum();
     host.wait_until("their bytes", |server| server.clients.traffic().received >= sent);
     host.wait_until("their end", |server| server.clients.count() == 0);
-    assert_eq!(host.server().data.store.len(), 0);
-    host.wait_until("their memory given back", |server| server.data.memory.total() == 0);
+    assert_eq!(host.server().data.store_for_tests().len(), 0);
+    host.wait_until("their memory given back", |server| server.data.memory().total() == 0);
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn what_is_only_announced_takes_no_memory() {
     }
     host.wait_until("their bytes", |server| server.clients.traffic().received >= 60 * 10);
     std::thread::sleep(Duration::from_millis(100));
-    let taken = host.server().data.memory.total();
+    let taken = host.server().data.memory().total();
     assert!(taken < 60 * (2 << 20), "{taken}");
     host.assert_undisturbed();
 }
@@ -401,7 +401,7 @@ fn a_million_words_are_a_request() {
     host.assert_undisturbed();
     assert_eq!(client.ask(&words(1 << 20), 4), ":1\r\n");
     assert_eq!(client.ask(b"PING\r\n", 7), "+PONG\r\n");
-    let taken = host.server().data.memory.total();
+    let taken = host.server().data.memory().total();
     assert!(taken < 4 << 20, "{taken} bytes are kept after it");
 }
 
@@ -414,7 +414,7 @@ fn requests_beyond_the_query_buffer_limit_end_the_connection() {
     assert_eq!(client.rest(), "");
     host.wait_until("its end", |server| server.clients.count() == 0);
     assert_eq!(host.server().clients.over_query_limit.load(Ordering::Relaxed), 1);
-    assert_eq!(host.server().data.store.len(), 0);
+    assert_eq!(host.server().data.store_for_tests().len(), 0);
     host.assert_undisturbed();
 }
 
@@ -449,7 +449,7 @@ fn two_thousand_idle_clients_take_no_buffers() {
     for client in &mut clients {
         assert_eq!(client.ask(b"PING\r\n", 7), "+PONG\r\n");
     }
-    let taken = host.server().data.memory.total();
+    let taken = host.server().data.memory().total();
     assert!(taken < 2000 * 512, "{taken} bytes are kept for them");
     host.assert_undisturbed();
     drop(clients);
@@ -517,9 +517,9 @@ fn watched_keys_cost_time_and_memory_by_their_number_only() {
     client.ask(&watch, 5);
     // The same keys again: each has to be looked up.
     client.ask(&watch, 5);
-    host.wait_until("their memory", |server| server.data.memory.total() > 100_000 * 100);
+    host.wait_until("their memory", |server| server.data.memory().total() > 100_000 * 100);
     assert_eq!(client.ask(b"UNWATCH\r\n", 5), "+OK\r\n");
-    host.wait_until("their end", |server| server.data.memory.total() < 1 << 20);
+    host.wait_until("their end", |server| server.data.memory().total() < 1 << 20);
     host.assert_undisturbed();
 }
 
@@ -544,9 +544,9 @@ fn who_has_not_logged_in_makes_it_keep_little() {
     for client in &mut clients {
         client.send(b"*3\r\n$4\r\nAUTH\r\n$1000\r\nhalf a name");
     }
-    host.wait_until("all requests", |server| server.data.memory.total() >= 50 * 30);
+    host.wait_until("all requests", |server| server.data.memory().total() >= 50 * 30);
     std::thread::sleep(Duration::from_millis(50));
-    let kept = host.server().data.memory.total() / 50;
+    let kept = host.server().data.memory().total() / 50;
     assert!(kept < 8 << 10, "{kept} bytes are kept for each");
     for client in &mut clients {
         client.send(&[b'x'; 500]);
@@ -556,7 +556,7 @@ fn who_has_not_logged_in_makes_it_keep_little() {
     let request = request(&[&[b'x'; 16 << 10][..]; 10]);
     let _ = greedy.stream.write_all(&request);
     greedy.rest();
-    let kept = host.server().data.memory.total() / 50;
+    let kept = host.server().data.memory().total() / 50;
     assert!(kept < 24 << 10, "{kept} bytes are kept for each");
 }
 
@@ -629,8 +629,8 @@ fn awaited_keys_count_towards_the_memory_of_clients() {
     let keys: Vec<Vec<u8>> = (0..10_000).map(|key| format!("key:{key}").into_bytes()).collect();
     let words = std::iter::once(&b"BLPOP"[..]).chain(keys.iter().map(Vec::as_slice));
     client.send(&request(&words.chain([&b"0"[..]]).collect::<Vec<_>>()));
-    host.wait_until("their memory", |server| server.data.memory.total() > 10_000 * 200);
+    host.wait_until("their memory", |server| server.data.memory().total() > 10_000 * 200);
     assert_eq!(host.client().ask(b"RPUSH key:7 x\r\n", 4), ":1\r\n");
     assert_eq!(client.read(22), b"*2\r\n$5\r\nkey:7\r\n$1\r\nx\r\n");
-    host.wait_until("their end", |server| server.data.memory.total() < 1 << 20);
+    host.wait_until("their end", |server| server.data.memory().total() < 1 << 20);
 }

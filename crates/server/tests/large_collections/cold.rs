@@ -51,7 +51,7 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
             _ => test.run(&steps, &context),
         }
         if round % 50 == 49 {
-            test.server.server().data.store.compact().unwrap();
+            test.server.server().data.store_for_tests().compact().unwrap();
             disk.evict_pages();
             test.check_all(&context);
         }

@@ -80,7 +80,7 @@ impl Test {
     /// others. Leaves the server stopped.
     fn await_elements(&mut self, expected: u64) {
         eventually("removed elements leave the store", || {
-            let keyspaces = self.server.server().data.store.keyspaces();
+            let keyspaces = self.server.server().data.store_for_tests().keyspaces();
             keyspaces.iter().any(|it| it.name == ELEMENTS.name && it.len == expected)
         });
         self.stop();

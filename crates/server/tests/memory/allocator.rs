@@ -59,7 +59,7 @@ pub fn measure(server: &Arc<Server>, work: impl FnOnce()) -> Peaks {
     *MEASUREMENT.lock().unwrap() = Some(Measurement {
         server: Arc::clone(server),
         allocated_before: allocated(),
-        counted_before: server.data.memory.total() as isize,
+        counted_before: server.data.memory().total() as isize,
         peaks: Peaks::default(),
     });
     work();
@@ -77,7 +77,7 @@ fn note(change: isize) {
         let (allocated, peaks) = (allocated() - it.allocated_before, &mut it.peaks);
         peaks.allocated = peaks.allocated.max(allocated);
         peaks.counted =
-            peaks.counted.max(it.server.data.memory.total() as isize - it.counted_before);
+            peaks.counted.max(it.server.data.memory().total() as isize - it.counted_before);
         peaks.uncounted = peaks.uncounted.max(allocated - FACTOR * peaks.counted);
     }
     IS_CLIENT.set(false);

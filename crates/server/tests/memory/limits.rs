@@ -32,7 +32,7 @@ fn attack(host: &Host, requests: &[Command]) -> Option<String> {
 fn assert_refused(host: &Host, requests: &[Command]) {
     let error = attack(host, requests);
     assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
-    eventually("the memory is returned", || host.server().data.memory.total() < 1 << 20);
+    eventually("the memory is returned", || host.server().data.memory().total() < 1 << 20);
 }
 
 fn subscriber(host: &Host, patterns: usize) -> Client {
@@ -153,7 +153,7 @@ fn the_parts_of_a_restore_are_limited() {
     let part = [words("REPLACEDATA PART").arg(vec![b'x'; 1 << 20])];
     let error = (0..9).find_map(|_| client.error(&part));
     assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
-    eventually("the memory is returned", || host.server().data.memory.total() < 1 << 20);
+    eventually("the memory is returned", || host.server().data.memory().total() < 1 << 20);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
         client.connection.send(&request).unwrap();
         std::io::Read::read_exact(client.connection.get_mut(), &mut [0]).unwrap();
     }
-    let kept = || allocator::allocated() - before - host.server().data.memory.total() as isize;
+    let kept = || allocator::allocated() - before - host.server().data.memory().total() as isize;
     eventually("the memory is freed", || kept() < 3 << 20);
 }
 

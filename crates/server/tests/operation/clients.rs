@@ -24,13 +24,13 @@ fn many_clients_are_served() {
     }
     assert_eq!(service.server().clients.count(), 2000);
     assert_eq!(
-        service.server().data.memory.total() / 2000 / 1024,
+        service.server().data.memory().total() / 2000 / 1024,
         0,
         "an idle client is nearly free"
     );
     drop(streams);
     eventually("all have gone", || service.server().clients.count() == 0);
-    eventually("their memory is free", || service.server().data.memory.total() == 0);
+    eventually("their memory is free", || service.server().data.memory().total() == 0);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_request_that_makes_buffers_too_large_costs_its_client_the_connection() {
     ask(&mut small, PING, PONG);
     assert_eq!(service.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
     eventually("it has gone", || service.server().clients.count() == 1);
-    eventually("its memory is free", || service.server().data.memory.total() < 1 << 20);
+    eventually("its memory is free", || service.server().data.memory().total() < 1 << 20);
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn a_lower_limit_is_heeded_without_anything_new() {
     let mut stream = service.connect();
     stream.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n").unwrap();
     stream.write_all(&vec![b'x'; 2 << 20]).unwrap();
-    eventually("it has been read", || service.server().data.memory.total() > 1 << 20);
+    eventually("it has been read", || service.server().data.memory().total() > 1 << 20);
     service.set("maxmemory-clients", "1mb").unwrap();
     assert!(is_closed(&mut stream));
 }

@@ -1,7 +1,5 @@
 //! A cache: keys are evicted while the data exceeds `maxmemory`.
 
-use std::sync::atomic::Ordering;
-
 use aryavarth_data::eviction::limit::Storing;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use aryavarth_testkit::eventually;
@@ -22,8 +20,8 @@ const PIPELINE: usize = 16;
 /// The size that the limit counts.
 pub fn used(service: &Service) -> u64 {
     let server = service.server();
-    eventually("the data is counted", || !server.data.store.is_counting());
-    server.data.limit.used(&server.data).unwrap()
+    eventually("the data is counted", || !server.data.is_counting());
+    server.data.counted_bytes().unwrap()
 }
 
 /// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
@@ -43,7 +41,7 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         // Writes continue until the thread of the eviction notices the excess, and it may be late.
         eventually("a large excess makes writes wait", || {
             used(service) <= LIMIT + SEGMENT / 2
-                || service.server().data.limit.storing() == Storing::Waiting
+                || service.server().data.storing() == Storing::Waiting
         });
     }
     peak
@@ -76,11 +74,11 @@ fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
     let size = fill(&service, "key", 10 * PIPELINE);
     let data = &service.server().data;
     // Nothing is evicted while the queue is locked.
-    let queue = data.write_queues.of(QueueId::FIRST).lock();
-    data.limit.apply(data, Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
-    assert_eq!(data.limit.storing(), Storing::Waiting);
+    let queue = data.lock_queue(QueueId::FIRST);
+    data.set_only_limit(Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
+    assert_eq!(data.storing(), Storing::Waiting);
     drop(queue);
-    eventually("writes continue", || data.limit.storing() == Storing::Allowed);
+    eventually("writes continue", || data.storing() == Storing::Allowed);
 }
 
 #[test]
@@ -94,7 +92,7 @@ fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
         service.set("maxmemory-policy", policy).unwrap();
         check_limits(&service, policy);
     }
-    let evicted = service.server().data.eviction.evicted.load(Ordering::Relaxed);
+    let evicted = service.server().data.evicted_keys();
     assert!(evicted > 5 * KEYS as u64 / 2);
     let (_, metrics) = admin::get(&service, "/metrics");
     let metric = |line: &str| line.starts_with("aryavarth_evicted_keys_total ");
@@ -133,7 +131,7 @@ fn no_more_is_evicted_than_necessary() {
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("the data is within the limit", || used(&service) <= limit);
-        let evicted = || server.data.eviction.evicted.load(Ordering::Relaxed);
+        let evicted = || server.data.evicted_keys();
         eventually("a key is evicted", || evicted() > 0);
         assert!(evicted() <= 2, "{} keys", evicted());
     }
@@ -143,7 +141,7 @@ fn no_more_is_evicted_than_necessary() {
 #[test]
 fn copies_of_compaction_do_not_count_towards_the_limit() {
     let service = Service::start(&[("maxmemory", "1gb")]);
-    let store = &service.server().data.store;
+    let store = service.server().data.store_for_tests();
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
     ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
@@ -164,8 +162,13 @@ fn copies_of_compaction_do_not_count_towards_the_limit() {
 fn a_cache_survives_a_restart_without_what_was_evicted() {
     let directory = tempfile::tempdir().unwrap();
     let keys = |service: &Service| -> Vec<Vec<u8>> {
-        let mut keys: Vec<_> =
-            service.server().data.store.iter().map(|entry| entry.unwrap().key).collect();
+        let mut keys: Vec<_> = service
+            .server()
+            .data
+            .store_for_tests()
+            .iter()
+            .map(|entry| entry.unwrap().key)
+            .collect();
         keys.sort();
         keys
     };
@@ -191,7 +194,7 @@ fn outdated_victims_do_not_make_a_cache_refuse_writes() {
         let limit = used(&service) - 1;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("a key is evicted", || {
-            assert!(!server.data.limit.is_exceeded(), "writes are refused");
+            assert!(!server.data.exceeds_limit(), "writes are refused");
             used(&service) <= limit
         });
         service.set("maxmemory", "1gb").unwrap();

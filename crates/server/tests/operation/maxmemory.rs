@@ -100,7 +100,7 @@ fn a_count_beside_writers_and_compaction_is_exact() {
             each(&mut writer, 0..1000, "SET k# short");
             each(&mut writer, 0..3000, "HDEL h #");
         });
-        scope.spawn(|| service.server().data.store.compact().unwrap());
+        scope.spawn(|| service.server().data.store_for_tests().compact().unwrap());
         service.set("maxmemory", "1gb").unwrap();
     });
     assert_eq!(used(&service), usage(&mut client));

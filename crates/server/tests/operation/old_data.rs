@@ -205,7 +205,7 @@ fn a_file_runs_only_commands_that_change_data() {
     let log = redis::cmd("ACL").arg(&["SETUSER", "intruder", "on"]).get_packed_command();
     fs::write(directory.path().join("appendonly.aof"), log).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    eventually("the load fails", || service.server().data.shutdown.is_requested());
+    eventually("the load fails", || service.server().data.shutdown().is_requested());
     let error = service.end().unwrap_err().to_string();
     assert!(error.contains("'acl|setuser' changes no data"), "{error}");
 }
@@ -241,7 +241,7 @@ fn a_corrupt_file_stops_the_server_and_serves_nothing() {
     for wrong in [&whole[..whole.len() / 2], &corrupt] {
         fs::write(&path, wrong).unwrap();
         let service = Service::start_in(directory.path()).unwrap();
-        eventually("the server stops", || service.server().data.shutdown.is_requested());
+        eventually("the server stops", || service.server().data.shutdown().is_requested());
         let error = service.end().unwrap_err().to_string();
         assert!(error.contains("dump.rdb") && error.contains("at offset"), "{error}");
         assert!(error.contains("move it to another directory"), "{error}");
@@ -272,14 +272,14 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
         write!(file, "*3\r\n$3\r\nSET\r\n{length}\r\n{key}\r\n$1\r\n1\r\n").unwrap();
     }
     let service = Service::start_in(log.path()).unwrap();
-    eventually("the server stops", || service.server().data.shutdown.is_requested());
+    eventually("the server stops", || service.server().data.shutdown().is_requested());
     let error = service.end().unwrap_err().to_string();
     assert!(error.contains("the key is empty"), "{error}");
     // The rest of a file is never skipped: its keys cannot be counted.
     let refusal = |directory: &tempfile::TempDir| {
         let options = [&["skip-unreadable", "yes"][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
-        eventually("the server stops", || service.server().data.shutdown.is_requested());
+        eventually("the server stops", || service.server().data.shutdown().is_requested());
         service.end().unwrap_err().to_string()
     };
     assert!(refusal(&log).contains("truncate it at that offset"));
@@ -441,7 +441,7 @@ fn shutdown_writes_an_rdb_file_only_if_asked() {
         let () = connection.set("key", "value").unwrap();
         // The server closes the connection.
         redis::cmd("SHUTDOWN").arg(options).exec(&mut connection).unwrap_err();
-        assert!(service.server().data.shutdown.is_requested());
+        assert!(service.server().data.shutdown().is_requested());
         drop(service);
         assert_eq!(directory.path().join("dump.rdb").exists(), is_written, "{options:?}");
     }

@@ -125,7 +125,7 @@ fn the_store_returns_if_the_file_cannot_be_loaded() {
     fs::write(path.join("dump.rdb"), &backup[..backup.len() - 12]).unwrap();
     let before = files(path);
     let service = Service::start_in(path).unwrap();
-    eventually("the load fails", || service.server().data.shutdown.is_requested());
+    eventually("the load fails", || service.server().data.shutdown().is_requested());
     service.end().unwrap_err();
     assert!(files(path) == before);
 }

@@ -52,7 +52,7 @@ fn the_rounds_of_a_backup_are_no_changes() {
     let options: [&[&str]; 3] =
         [&["save", "9000", "1"], &["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), &service.server().data.store);
+    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -71,7 +71,7 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
     let url = format!("file://{}", backups.path().display());
     let options: [&[&str]; 2] = [&["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), &service.server().data.store);
+    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -86,7 +86,7 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
 fn a_redis_can_continue_after_save_and_a_sweep() {
     let directory = directory(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
-    let (mut client, elements) = (client(&service), service.server().data.databases.elements());
+    let (mut client, elements) = (client(&service), service.server().data.databases().elements());
     eventually("SAVE comes before the sweep", || {
         let () = client.rpush("list", vec!["x".repeat(9000); 2]).unwrap();
         redis::pipe().del("list").cmd("SAVE").exec(&mut client).unwrap();

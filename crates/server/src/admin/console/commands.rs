@@ -43,7 +43,7 @@ pub async fn run(
     let request = json::parse(&body)?;
     let (commands, effect) = parse_commands(&request["commands"])?;
     access.check(effect)?;
-    let database = access.select(&server.data.databases, &request["database"])?;
+    let database = access.select(server.data.databases(), &request["database"])?;
     let replies = match (request["node"].as_u64(), &commands[..]) {
         (None, _) => {
             let commands: Vec<Command> = commands.iter().map(Command::from_iter).collect();

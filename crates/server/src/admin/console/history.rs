@@ -130,7 +130,7 @@ impl Totals {
     fn of(data: &Data, stats: &Stats) -> Totals {
         let counts = stats.counts();
         Totals {
-            store: data.store.stats(),
+            store: data.store_stats(),
             time: clock::monotonic(),
             commands: counts.commands,
             disk_waits: counts.disk_waits,
@@ -169,7 +169,7 @@ impl Totals {
             rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
             size(process::resident_memory()),
             size(store.index_bytes),
-            size(data.memory.total() as u64),
+            size(data.memory().total() as u64),
             size(store.log_bytes),
             size(store.live_bytes),
             size(store.stale_bytes),

@@ -31,7 +31,7 @@ pub async fn show(
     Ok(Json(json!({
         "user": access.login().map(|login| json::from_bytes(login.last_seen().name())),
         "logged_in": matches!(access, Access::User(_)),
-        "databases": server.data.databases.all().count(),
+        "databases": server.data.databases().all().count(),
         "sharded": server.data.is_sharded(),
     })))
 }

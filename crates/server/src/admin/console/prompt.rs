@@ -55,7 +55,7 @@ pub async fn run(
     let body = json::read(body, MAX_BODY).await?;
     let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
     let request = json::parse(&body)?;
-    let database = access.select(&server.data.databases, &request["database"])?;
+    let database = access.select(server.data.databases(), &request["database"])?;
     let mut words = Vec::new();
     split_inline(&json::to_bytes(&request["line"])?, |word| words.push(word.to_vec()))
         .map_err(|_| invalid("A quote is not closed, or no space follows it."))?;

@@ -207,7 +207,7 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// Each library may run for half a second, and a shutdown must not wait for many of them.
 fn check_not_closing(data: &Data) -> CommandResult {
-    match data.shutdown.is_closing() {
+    match data.shutdown().is_closing() {
         true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
         false => Ok(()),
     }

@@ -69,7 +69,7 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
             (Kind::Aggregate(_), None) => write_rows(found.total, &found.rows, reply),
             (Kind::Aggregate(_), Some(options)) => {
                 let cursor = (question.definition.scope(), options);
-                server.search.cursors.open(cursor, found, &server.data.memory, reply)?;
+                server.search.cursors.open(cursor, found, server.data.memory(), reply)?;
             }
         }
         Ok(())

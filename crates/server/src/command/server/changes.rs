@@ -71,7 +71,7 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
     }
     let recipient = Recipient::new(cx.session.client().worker(), cx.session);
     let consumer = Consumer { recipient, query, until, reply: write_page };
-    server.consumers.add(&server.data.shutdown, stream, consumer)?;
+    server.consumers.add(server.data.shutdown(), stream, consumer)?;
     cx.after = After::Task;
     Ok(())
 }

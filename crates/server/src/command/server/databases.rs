@@ -33,8 +33,8 @@ fn swap(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     };
     let one = number(1, "ERR invalid first DB index")?;
     let other = number(2, "ERR invalid second DB index")?;
-    let one = server.data.databases.find(one).ok_or(OUT_OF_RANGE)?;
-    let other = server.data.databases.find(other).ok_or(OUT_OF_RANGE)?;
+    let one = server.data.databases().find(one).ok_or(OUT_OF_RANGE)?;
+    let other = server.data.databases().find(other).ok_or(OUT_OF_RANGE)?;
     cx.offload_ok(reply, move |server| {
         if one != other {
             swap_databases(server, [one, other])?;

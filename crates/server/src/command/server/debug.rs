@@ -105,7 +105,7 @@ fn set_removal(
         b"1" => Removal::Running,
         _ => return Err(CommandError::NotAnInteger),
     };
-    cx.server().data.store.set_removal(removal);
+    cx.server().data.set_removal(removal);
     reply.ok();
     Ok(())
 }

@@ -46,7 +46,7 @@ fn flush_all(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let databases = cx.server().data.databases.all().collect();
+    let databases = cx.server().data.databases().all().collect();
     flush(cx, args, databases, reply)
 }
 

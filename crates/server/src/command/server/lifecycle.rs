@@ -155,13 +155,8 @@ fn back_up(
         let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;
         server.data.await_all(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
-        let back_up = || server.data.store.backup(&directory);
-        let report = match &server.cluster {
-            Some(cluster) => cluster
-                .copy_whole(&server.data.store, back_up)
-                .map_err(|why| not_whole(why, &directory))?,
-            None => back_up(),
-        }?;
+        let report =
+            server.data.copy_all_data(&directory).map_err(|why| not_whole(why, &directory))??;
         if server.loading.is_active() || server.loading.ended.load(Ordering::Relaxed) != last_load {
             let path = directory.display();
             let text = format!("TRYAGAIN the data was replaced meanwhile; {path} is no backup");
@@ -239,7 +234,7 @@ fn shutdown(
                 let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
                 server.checkpoints.set_final_save(last);
                 stop(server);
-                await_handover(&server.data.shutdown, server.replicated.as_ref());
+                await_handover(server.data.shutdown(), server.replicated.as_ref());
                 return Ok(());
             }
             saved
@@ -253,7 +248,7 @@ fn shutdown(
         return Ok(());
     }
     cx.offload(reply, |server, _| {
-        await_handover(&server.data.shutdown, server.replicated.as_ref());
+        await_handover(server.data.shutdown(), server.replicated.as_ref());
         Ok(())
     })
 }

@@ -82,11 +82,11 @@ fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `MEMORY STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let (store, keys) = (server.data.store.stats(), server.data.databases.key_count());
-    let clients = server.data.memory.total() as u64;
+    let (store, keys) = (server.data.store_stats(), server.data.databases().key_count());
+    let clients = server.data.memory().total() as u64;
     // The operating system frees mapped memory when it needs some.
     let resident = process::resident_memory().saturating_sub(process::mapped_files());
-    let counted = server.data.limit.used(&server.data);
+    let counted = server.data.counted_bytes();
     let used = counted.unwrap_or(store.index_bytes + clients);
     let dataset = counted.unwrap_or(store.live_bytes);
     let counts = [
@@ -150,7 +150,7 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     let (index, clients) =
-        (server.data.store.stats().index_bytes, server.data.memory.total() as u64);
+        (server.data.store_stats().index_bytes, server.data.memory().total() as u64);
     // The operating system frees mapped memory when it needs some.
     let own = process::resident_memory().saturating_sub(process::mapped_files());
     let machine = system::total_memory();

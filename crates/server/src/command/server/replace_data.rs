@@ -120,12 +120,12 @@ fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
     if kept + bytes.len() > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
-    let limit = data.memory.budget(data.config.hot().clients_memory()).limit;
+    let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
     // The first part has already passed the memory limit as a request.
-    if kept > 0 && data.memory.total() + bytes.len() > limit {
+    if kept > 0 && data.memory().total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }
-    staging.keep_part(bytes, &data.memory);
+    staging.keep_part(bytes, data.memory());
     Ok(())
 }
 

@@ -244,7 +244,7 @@ impl KeyspaceRequest {
     async fn pause(&mut self) -> Result<(), CommandError> {
         let timeout = self.member.timing().of(LEADER_TIMEOUT);
         let deadline = *self.deadline.get_or_insert(Instant::now() + timeout);
-        if Instant::now() >= deadline || self.server.data.shutdown.is_closing() {
+        if Instant::now() >= deadline || self.server.data.shutdown().is_closing() {
             return Err(INCOMPLETE);
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -101,7 +101,7 @@ impl<'s> Shards<'s> {
         match (spec.map_or("", |spec| spec.full_name), range) {
             ("multi" | "exec" | "ping", _) => {}
             ("select", _) => match number(words.get(1))
-                .and_then(|it| self.server.data.databases.find(it))
+                .and_then(|it| self.server.data.databases().find(it))
             {
                 Some(database) => self.database = self.database.select(database),
                 None => return Err(io::Error::other("it uses a database that this cluster lacks")),

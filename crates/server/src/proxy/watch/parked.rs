@@ -44,7 +44,7 @@ impl ParkedWatches {
     /// Keeps the watch of a session that has answered a forwarded `WATCH`.
     pub fn park(server: &Arc<Server>, session: &mut Session) {
         let Some(number) = session.watched().parking() else { return };
-        let memory = server.data.memory.hold(session.watched().memory());
+        let memory = server.data.memory().hold(session.watched().memory());
         let parked = ParkedWatch {
             server: Arc::downgrade(server),
             since: clock::monotonic(),

@@ -116,11 +116,11 @@ fn send(
     to.flush()?;
     let mut scanner = modules::Scanner::default();
     loop {
-        let is_last = server.data.shutdown.is_closing();
+        let is_last = server.data.shutdown().is_closing();
         let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
         // After the read: in a later term, the replica would lack the writes of another leader before this piece.
         check_term()?;
-        let offered = modules::Features::of_replica(&server.data.config.current(), announced);
+        let offered = modules::Features::of_replica(&server.data.config().current(), announced);
         if let Some(why) = scanner.scan(&piece).refusal(offered) {
             // The replica must not resume. It learns the reason when it asks for a snapshot.
             server.primary.feed.restart(why);
@@ -143,7 +143,7 @@ fn led_term(replicated: Option<&Replicated>) -> Option<Term> {
 
 /// Takes a snapshot, with the id and the offset of the feed at that moment.
 fn begin(server: &Server, client: &Client) -> io::Result<(Dump, (String, u64))> {
-    Dump::begin(server, server.data.write_queues.queue_ids(), || {
+    Dump::begin(server, server.data.queue_ids(), || {
         let position = server.primary.feed.begin(client.id());
         server.notifier.switch();
         position

@@ -31,7 +31,7 @@ pub(super) fn format(
     dump: &Dump,
     to: &mut Pieces<'_>,
 ) -> io::Result<Format> {
-    let (config, mut heartbeat) = (data.config.current(), Counter::new(to));
+    let (config, mut heartbeat) = (data.config().current(), Counter::new(to));
     let Survey { field_deadlines: count, module_values, producers } =
         dump.survey(|| heartbeat.beat())?;
     if module_values > 0 && !modules::are_accepted(&config, announced) {
@@ -74,7 +74,7 @@ pub(super) fn format(
 fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
     write!(to, "-ERR {text}\r\n")?;
     to.flush()?;
-    data.shutdown.is_requested_within(REFUSAL_DELAY);
+    data.shutdown().is_requested_within(REFUSAL_DELAY);
     Err(io::Error::other(text))
 }
 

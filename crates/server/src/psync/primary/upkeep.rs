@@ -36,7 +36,7 @@ fn run(server: &Server) {
     let now = clock::monotonic();
     let mut checks = Checks { last_check: now, last_ping: now, charged: 0 };
     let (mut waits, mut timeout) = (Vec::new(), TICK);
-    while !server.data.shutdown.is_closing() {
+    while !server.data.shutdown().is_closing() {
         waits.extend(server.primary.feed.await_news(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
@@ -70,7 +70,7 @@ fn store_messages(data: &Data, feed: &Feed) {
 
 /// Answers the clients whose wait is over, and removes them.
 fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
-    let is_complete = |batch: &BatchId| server.data.write_queues.is_complete(*batch);
+    let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
     let (now, mut must_ask) = (clock::monotonic(), false);
     waits.retain_mut(|wait| {
         let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);
@@ -80,7 +80,7 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
         let count = wait.offset.map(|offset| server.primary.feed.count_having(offset));
         let is_over = count.is_some_and(|count| count >= wait.wanted)
             || wait.until.is_some_and(|until| now >= until)
-            || server.data.shutdown.is_closing();
+            || server.data.shutdown().is_closing();
         if is_over {
             let (client, reply) = (wait.client.id(), format!(":{}\r\n", count.unwrap_or(0)).into());
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
@@ -112,7 +112,7 @@ impl Checks {
         let was_on = server.primary.feed.is_on();
         server.primary.feed.set_term(led_term(server.replicated.as_ref()));
         server.catalog.describe(&server.data, &server.primary);
-        let budget = server.data.memory.budget(server.config.hot().clients_memory());
+        let budget = server.data.memory().budget(server.config.hot().clients_memory());
         let checked = server.primary.feed.check(budget.limit);
         if was_on && !server.primary.feed.is_on() {
             server.notifier.switch();
@@ -124,7 +124,7 @@ impl Checks {
                 server.workers.kill(&client);
             }
         }
-        server.data.memory.change(self.charged, checked.excess);
+        server.data.memory().change(self.charged, checked.excess);
         self.charged = checked.excess;
         let is_due =
             now.saturating_sub(self.last_ping) >= server.primary.feed.settings().ping_period;

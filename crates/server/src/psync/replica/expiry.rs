@@ -8,9 +8,11 @@
 //! That clock governs removal, and what the commands of the source see. Clients read by the running
 //! clock (`ReadClock`), so they see no key after its deadline.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{KvStore, UnixMillis};
+use aryavarth::UnixMillis;
+use aryavarth_data::Data;
 
 use super::{Following, Master};
 
@@ -26,48 +28,49 @@ const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
 /// Finds out whether one connection to a master has a backlog.
 pub(super) struct Pace {
-    store: KvStore,
+    data: Arc<Data>,
     /// Since when each read has found all that had arrived.
     drained_since: Option<UnixMillis>,
 }
 
 /// Stops the clock.
-pub(super) fn hold(store: &KvStore) {
-    store.clock().set_hold(Some(store.now()));
+pub(super) fn hold(data: &Data) {
+    data.expiry_clock().set_hold(Some(data.now()));
 }
 
 /// Waits while the clock is ahead, as it can be for two seconds after a crash. Otherwise a key would expire here
 /// before the source extends its life.
-pub(super) fn await_present(store: &KvStore, following: &Following) {
-    let ahead = store.now().0.saturating_sub(store.clock().running().0);
+pub(super) fn await_present(data: &Data, following: &Following) {
+    let ahead = data.now().0.saturating_sub(data.expiry_clock().running().0);
     following.end.pause(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
 /// Lets the clock advance as far as the slowest master allows.
-pub(super) fn advance(store: &KvStore, following: &Following) {
-    store.clock().set_hold(following.least(|master| master.caught_up_to).max(Some(store.now())));
+pub(super) fn advance(data: &Data, following: &Following) {
+    data.expiry_clock()
+        .set_hold(following.least(|master| master.caught_up_to).max(Some(data.now())));
 }
 
 /// Advances the clock of a node while another node keeps up with the source.
-pub(super) fn advance_behind_others(store: &KvStore) {
-    let behind = UnixMillis(store.clock().running().0.saturating_sub(MARGIN));
-    store.clock().set_hold(Some(behind.max(store.now())));
+pub(super) fn advance_behind_others(data: &Data) {
+    let behind = UnixMillis(data.expiry_clock().running().0.saturating_sub(MARGIN));
+    data.expiry_clock().set_hold(Some(behind.max(data.now())));
 }
 
 /// Whether this server keeps up with all masters.
-pub(super) fn has_caught_up(store: &KvStore, following: &Following) -> bool {
+pub(super) fn has_caught_up(data: &Data, following: &Following) -> bool {
     let slowest = following.least(|master| master.caught_up_to).unwrap_or_default();
-    store.clock().running().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
+    data.expiry_clock().running().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
 /// Lets the clock run, as no more commands follow.
-pub(super) fn release(store: &KvStore) {
-    store.clock().set_hold(None);
+pub(super) fn release(data: &Data) {
+    data.expiry_clock().set_hold(None);
 }
 
 impl Pace {
-    pub fn new(store: KvStore) -> Pace {
-        Pace { store, drained_since: None }
+    pub fn new(data: Arc<Data>) -> Pace {
+        Pace { data, drained_since: None }
     }
 
     /// Records that more bytes have arrived than one read takes.
@@ -77,7 +80,7 @@ impl Pace {
 
     /// Records that all commands that have arrived are applied.
     pub fn note_applied(&mut self, master: &Master) {
-        let now = self.store.clock().running();
+        let now = self.data.expiry_clock().running();
         if now.0.saturating_sub(self.drained_since.get_or_insert(now).0) >= CAUGHT_UP_AFTER {
             master.status.lock().caught_up_to = UnixMillis(now.0.saturating_sub(MARGIN));
         }

@@ -178,11 +178,8 @@ impl<'r> Follower<'r> {
     /// Follows the master until the connection breaks.
     fn connect(&mut self) -> Result<(), Failure> {
         let Round { server, following, .. } = self.round;
-        let mut input = Link::open(
-            self.master,
-            &server.config.current(),
-            Pace::new(server.data.store.clone()),
-        )?;
+        let mut input =
+            Link::open(self.master, &server.config.current(), Pace::new(Arc::clone(&server.data)))?;
         // Redis waits for some seconds before it begins a snapshot.
         *following.failure.lock() = None;
         let position = self.position.as_ref().map(|it| (it.id.as_str(), it.offset));

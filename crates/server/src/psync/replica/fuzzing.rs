@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
 
-use aryavarth::KvStore;
+use aryavarth_data::Data;
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::append_only::Commands;
 use aryavarth_values::rdb::RdbReader;
@@ -46,15 +46,11 @@ pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
 }
 
 /// The commands of the snapshot and of the stream of a master, and their number.
-pub(crate) fn follow(
-    store: &KvStore,
-    config: &LiveConfig,
-    answers: &[u8],
-) -> Option<(Vec<u8>, u64)> {
+pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
-    let pace = Pace::new(store.clone());
-    let mut input = Link::over(stream, &master, &config.current(), pace).ok()?;
+    let pace = Pace::new(Arc::clone(data));
+    let mut input = Link::over(stream, &master, &data.config().current(), pace).ok()?;
     let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
     if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;

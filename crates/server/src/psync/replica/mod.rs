@@ -31,15 +31,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use aryavarth::{KvStore, Term};
+use aryavarth::Term;
 use aryavarth_connections::clients::{Clients, UnblockReply};
 use aryavarth_connections::net::Workers;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
 
 use crate::psync::replica::state::Replica;
-pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
 use crate::replacement;
 use crate::server::Server;
+
+pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
 
 /// Makes a single server a replica of the source in its settings. Must be called before clients are served.
 pub(crate) fn prepare(server: &Server, source: Source) {
@@ -71,7 +73,7 @@ fn start(
 
 fn set_source(server: &Server, source: Source, term: Option<Term>) -> Arc<Following> {
     let following = Arc::new(Following::new(source, term));
-    expiry::hold(&server.data.store);
+    expiry::hold(&server.data);
     *server.replica.following.lock() = Some(Arc::clone(&following));
     following
 }
@@ -131,7 +133,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     replacement::await_discarded(server);
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
-    accept_writes(&server.data.store, &server.replica);
+    accept_writes(&server.data, &server.replica);
     let offset = before.offset();
     tracing::info!(source = %before.source, offset, "independent: clients can write");
     Ok(())
@@ -145,7 +147,7 @@ fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source
     tracing::info!(%source, "replica of a Redis: clients can only read");
 }
 
-fn accept_writes(store: &KvStore, replica: &Replica) {
-    expiry::release(store);
+fn accept_writes(data: &Data, replica: &Replica) {
+    expiry::release(data);
     replica.refuses_writes.store(false, Ordering::Relaxed);
 }

@@ -46,7 +46,7 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     let (mut discovery, mut pause) = (Discovery::new(&following.source), PAUSE);
     // Jobs that began before may still write.
     server.jobs.writers().await_end();
-    expiry::await_present(&server.data.store, following);
+    expiry::await_present(&server.data, following);
     while !following.end.is_given() {
         let config = server.config.current();
         let masters = discovery.masters(&config);
@@ -101,7 +101,7 @@ impl Round<'_> {
     ) -> Result<(), Failure> {
         let mut asked = clock::monotonic();
         while !self.following.end.pause(TICK) && !has_failed() {
-            expiry::advance(&self.server.data.store, self.following);
+            expiry::advance(&self.server.data, self.following);
             if !discovery.has_failover || clock::monotonic().saturating_sub(asked) < PAUSE {
                 continue;
             }
@@ -177,7 +177,7 @@ impl Round<'_> {
         replacement::commit(self.server, &staging, heartbeat)
             .map_err(|error| Failure::Differs(format!("its snapshot is refused: {error}")))?;
         *self.snapshots.lock() = None;
-        let keys = self.server.data.databases.key_count();
+        let keys = self.server.data.databases().key_count();
         tracing::info!(source = %self.following.source, keys, "snapshot loaded: following");
         Ok(())
     }

@@ -52,7 +52,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
         let Some(cluster) = &server.cluster else { return };
         let leadership = Leadership::new(cluster);
         let mut supervisor = Supervisor { server: &server, cluster, leadership, duty: None };
-        while !server.data.shutdown.is_requested_within(supervisor.step()) {}
+        while !server.data.shutdown().is_requested_within(supervisor.step()) {}
         server.replica.stop();
     })
 }
@@ -88,7 +88,7 @@ pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) ->
         }
     };
     while !has_effect() {
-        if clock::monotonic() >= deadline || server.data.shutdown.is_requested_within(TICK) {
+        if clock::monotonic() >= deadline || server.data.shutdown().is_requested_within(TICK) {
             return Err(PENDING);
         }
     }
@@ -102,7 +102,7 @@ impl Supervisor<'_> {
         let Some(shared) = ClusterMark::of(self.cluster) else {
             if server.replica.refuses_writes() {
                 self.assign(None);
-                super::accept_writes(&server.data.store, &server.replica);
+                super::accept_writes(&server.data, &server.replica);
                 tracing::info!("independent: clients can write");
             }
             return IDLE_TICK;
@@ -111,14 +111,14 @@ impl Supervisor<'_> {
         let duty = term.filter(|_| shared.pace != Pace::Ending);
         self.assign(duty.map(|term| (shared.source.clone(), term)));
         if !server.replica.refuses_writes() {
-            expiry::hold(&server.data.store);
+            expiry::hold(&server.data);
             super::refuse_writes(&server.replica, &server.clients, &server.workers, &shared.source);
         }
         let outcome = match (term, shared.pace) {
             (Some(_), Pace::Ending) => self.end(&shared),
             (Some(_), _) => self.report_pace(&shared),
             (None, Pace::CaughtUp) => {
-                expiry::advance_behind_others(&server.data.store);
+                expiry::advance_behind_others(&server.data);
                 Ok(())
             }
             (None, _) => Ok(()),
@@ -147,7 +147,7 @@ impl Supervisor<'_> {
     fn report_pace(&self, shared: &ClusterMark) -> CommandResult {
         let following = self.server.replica.following();
         let has_caught_up =
-            following.is_some_and(|it| expiry::has_caught_up(&self.server.data.store, &it));
+            following.is_some_and(|it| expiry::has_caught_up(&self.server.data, &it));
         let pace = if has_caught_up { Pace::CaughtUp } else { Pace::Behind };
         if pace == shared.pace {
             return Ok(());

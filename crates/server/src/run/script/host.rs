@@ -184,8 +184,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             }
             let grows = spec.flags.contains(Flags::DENYOOM);
             let is_limited = !self.rights.ignores_data_limit;
-            let is_refused =
-                self.cx.server().data.limit.refuses_scripts_of(self.cx.session.sender());
+            let is_refused = self.cx.server().data.refuses_scripts_of(self.cx.session.sender());
             if grows && is_limited && is_refused {
                 return Err(OUT_OF_MEMORY);
             }
@@ -261,8 +260,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if !server.data.is_sharded() {
             return Ok(());
         }
-        if !self.rights.has_keys || server.data.write_queues.queue_of(key) != self.cx.call.queue_id
-        {
+        if !self.rights.has_keys || server.data.queue_of(key) != self.cx.call.queue_id {
             return Err(NOT_LOCAL);
         }
         match self.rights.slot {

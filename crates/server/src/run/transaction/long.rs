@@ -110,14 +110,11 @@ impl LongTransaction {
         let queue_ids = QueueIds::only(self.detached.queue_id);
         let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock())?;
         let (watched, flag) = &self.watched;
-        if !are_unchanged(&server.data.write_queues, watched, flag, server.data.store.now()) {
+        if !are_unchanged(&server.data, watched, flag, server.data.now()) {
             reply.null_array();
             return Ok(());
         }
-        super::check_log(
-            &server.data.write_queues.of(self.detached.queue_id).lock(),
-            &self.transaction,
-        )?;
+        super::check_log(&server.data.lock_queue(self.detached.queue_id), &self.transaction)?;
         let session = &mut self.loan.session();
         let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
             cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
@@ -141,7 +138,7 @@ impl LongTransaction {
     ) -> CommandResult {
         let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
         let commit = |finished| self.detached.commit(server, lock, &self.keys(), finished);
-        let Some(cluster) = server.data.cluster.as_deref() else {
+        let Some(cluster) = server.data.cluster() else {
             finished.add_catalog(&stored);
             return catalog.commit_in_batch(edited, stored, || commit(finished));
         };

@@ -145,7 +145,7 @@ impl ServerContext<'_, '_> {
             }
         });
         // Nothing is written before the end, so a shutdown or a handover need not wait for it.
-        if server.data.shutdown.is_closing() {
+        if server.data.shutdown().is_closing() {
             return Err(ENDING);
         }
         if let (Source::Leader(term), Some(cluster)) = (self.turn.access.source, &server.cluster)

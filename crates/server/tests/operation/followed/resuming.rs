@@ -98,7 +98,7 @@ fn a_replica_with_a_write_that_the_store_lacks_gets_a_snapshot() {
     let (service, copy) = (start(directory.path(), "1h"), parent.path().join("copy"));
     let mut replica = Replica::begin(&service);
     let shared = replica.offset;
-    service.server().data.store.backup(&copy).unwrap();
+    service.server().data.copy_store(&copy).unwrap();
     send(&service, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
     let restored = start(&copy, "1h");

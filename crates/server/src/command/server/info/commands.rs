@@ -13,7 +13,7 @@ use crate::server::Server;
 
 /// `# Stats`
 pub(super) fn stats(page: &mut Page, server: &Server) {
-    let (stats, store) = (&server.stats, server.data.store.stats());
+    let (stats, store) = (&server.stats, server.data.store_stats());
     let rates = stats.rates();
     let counts = stats.counts();
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
@@ -33,9 +33,9 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
     page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
     page.line("expired_keys", stats.expired(store.expired_keys));
-    page.line("evicted_keys", load(&server.data.eviction.evicted));
+    page.line("evicted_keys", server.data.evicted_keys());
     page.line("evicted_clients", server.clients.total(ConnectionEvent::Evicted));
-    let (current, total) = server.data.limit.exceeded_for();
+    let (current, total) = server.data.limit_exceeded_for();
     page.line("total_eviction_exceeded_time", total.as_millis());
     page.line("current_eviction_exceeded_time", current.as_millis());
     page.line("keyspace_hits", counts.hits);

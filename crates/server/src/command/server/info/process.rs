@@ -80,11 +80,11 @@ pub(super) fn clients(page: &mut Page, server: &Server) {
 
 /// `# Memory`
 pub(super) fn memory(page: &mut Page, server: &Server) {
-    let store = server.data.store.stats();
-    let clients = server.data.memory.total() as u64;
+    let store = server.data.store_stats();
+    let clients = server.data.memory().total() as u64;
     let allocated = store.index_bytes + clients;
     // Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
-    let counted = server.data.limit.used(&server.data);
+    let counted = server.data.counted_bytes();
     let (used, dataset) = (counted.unwrap_or(allocated), counted.unwrap_or(0));
     let (resident, peak) = (process::resident_memory(), process::peak_memory());
     let mapped = process::mapped_files();
@@ -122,7 +122,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("active_defrag_running", 0);
     page.line("lazyfree_pending_objects", 0);
     page.line("lazyfreed_objects", 0);
-    page.line("aryavarth_counting_data", u8::from(server.data.store.is_counting()));
+    page.line("aryavarth_counting_data", u8::from(server.data.is_counting()));
     page.line("aryavarth_mapped_log_bytes", mapped);
     page.line("aryavarth_mapped_log_human", human(mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);

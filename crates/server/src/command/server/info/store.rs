@@ -17,7 +17,7 @@ use crate::server::Server;
 /// `# Persistence`
 pub(super) fn persistence(page: &mut Page, server: &Server) {
     let (checkpoints, store, log) =
-        (&server.checkpoints, server.data.store.stats(), &server.log.metrics);
+        (&server.checkpoints, server.data.store_stats(), &server.log.metrics);
     let status = |ok| if ok { "ok" } else { "err" };
     let last_seconds = checkpoints.last_seconds().map_or(-1, |seconds| seconds as i64);
     let refused = page.refused.clone();
@@ -56,7 +56,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aof_base_size", store.live_bytes);
     page.line("aof_pending_bio_fsync", 0);
     page.line("aryavarth_durability", server.durability_text());
-    page.line("aryavarth_directory", server.data.store.directory().display());
+    page.line("aryavarth_directory", server.data.directory().display());
     let config = server.config.current();
     if config.backup_to.reveal().is_some() {
         let (backups, problem) = (&server.backups, server.backups.problem(&config));
@@ -74,7 +74,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aryavarth_compaction_debt_bytes", store.compaction_debt);
     page.line("aryavarth_compressed_bytes", store.compressed_bytes);
     page.line("aryavarth_gathered_bytes", store.gathered_bytes);
-    if let Ok(space) = server.data.store.space() {
+    if let Ok(space) = server.data.disk_space() {
         page.line("aryavarth_disk_free_bytes", space.free);
         page.line("aryavarth_disk_reserved_bytes", space.reserved);
         page.line("aryavarth_disk_full", u8::from(space.fullness == Fullness::Full));

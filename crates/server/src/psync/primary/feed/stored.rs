@@ -61,9 +61,9 @@ impl Feed {
 
     /// The locked write queue, if this node may write in the term of the feed.
     pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, State>> {
-        let mut state = data.write_queues.of(QueueId::FIRST).lock();
-        let leads = !data.shutdown.is_closing() && data.leads(&mut state);
-        let term = data.cluster.as_ref().map(|_| state.term());
+        let mut state = data.lock_queue(QueueId::FIRST);
+        let leads = !data.shutdown().is_closing() && data.leads(&mut state);
+        let term = data.cluster().map(|_| state.term());
         (leads && self.history.lock().term == term).then_some(state)
     }
 
