@@ -42,7 +42,7 @@ pub struct LocalShard {
     barred: AtomicBool,
     odd: AtomicBool,
     fresh: RwLock<Option<Fresh>>,
-    /// The term in which this node has taken over the shard (`clock/time_marks.rs`).
+    /// The term in which this node has taken over the shard (`leadership/time_marks.rs`).
     ready: AtomicU64,
 }
 

@@ -1,7 +1,7 @@
 //! What happens between the election of this node as the leader of a shard and its first answer.
 //!
 //! ```text
-//!  elected ─▶ take over (`clock/time_marks.rs`) ─▶ answers
+//!  elected ─▶ take over (`time_marks.rs`) ─▶ answers
 //!                  │ a record that it needs is corrupt here
 //!                  └─▶ another node leads, and the record is repaired (`repair/`)
 //! ```

@@ -137,7 +137,8 @@ impl TimeMarks {
         }
     }
 
-    /// The other nodes have [confirmed](super::shared_clock::SharedClock::is_confirmed) the clock.
+    /// The other nodes have [confirmed](crate::clock::shared_clock::SharedClock::is_confirmed)
+    /// the clock.
     pub fn note_confirmed(&self) {
         let _setting = self.setting();
         let shards = self.shards.slots().map().map_or(0, |map| map.shards().count());

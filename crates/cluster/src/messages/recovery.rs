@@ -20,7 +20,7 @@ pub enum Request {
     Force(Force, Vec<NodeRecord>),
 }
 
-/// Makes the receiver the only member of a group. [`Restart`] describes the fields.
+/// Makes the receiver the only member of a group. `forced::Restart` describes the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Force {
     pub shard: u16,

@@ -1,4 +1,4 @@
-//! Upgrades: a cluster gets the next [`ClusterVersion`] once all its nodes run a release that has it.
+//! Upgrades: a cluster gets the next cluster version once all its nodes run a release that has it.
 //!
 //! ```text
 //!  the heartbeats of all nodes offer the next version
