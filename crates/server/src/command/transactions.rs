@@ -104,7 +104,6 @@ mod tests {
     use aryavarth_data::handles::batch_limits::MAX_BEFORE_LAST;
     use aryavarth_resp::OwnedRequest;
 
-    use super::*;
     use crate::command::client_for_tests::with_client;
     use crate::command::registry;
 

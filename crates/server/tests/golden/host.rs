@@ -85,7 +85,7 @@ impl Host {
     pub fn blocked(&self) -> Vec<ClientId> {
         let Some(running) = self.embedded.running() else { return Vec::new() };
         let clients = running.server().clients.all();
-        clients.iter().filter(|it| it.blocked.is_on()).map(|it| it.id).collect()
+        clients.iter().filter(|it| it.is_blocked()).map(|it| it.id()).collect()
     }
 
     /// Waits until a client that is not one of `blocked` waits for a key.

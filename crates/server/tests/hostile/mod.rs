@@ -4,10 +4,10 @@
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_server::{Server, start_on};
 use aryavarth_settings::Config;
 use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
@@ -257,7 +257,7 @@ fn a_subscriber_that_reads_nothing_is_closed_and_the_others_get_everything() {
     }
     let others = SUBSCRIBERS + 1;
     host.wait_until("the end of the silent one", |server| server.clients.count() == others);
-    assert_eq!(host.server().clients.over_output_limit.load(Ordering::Relaxed), 1);
+    assert_eq!(host.server().clients.total(ConnectionEvent::OverOutputLimit), 1);
     host.assert_undisturbed();
     drop(silent);
 }
@@ -278,7 +278,7 @@ fn names_of_channels_count_towards_the_memory_of_clients() {
         }
     }
     host.wait_until("its end", |server| server.clients.count() == 0);
-    assert_eq!(host.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
+    assert_eq!(host.server().clients.total(ConnectionEvent::Evicted), 1);
     host.wait_until("its memory given back", |server| server.data.memory().total() == 0);
 }
 
@@ -291,7 +291,7 @@ fn a_reply_beyond_the_hard_limit_ends_the_connection() {
     let words: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain([&b"large"[..]; 500]).collect();
     client.send(&request(&words));
     assert!(client.rest().len() < 32 << 20);
-    assert_eq!(host.server().clients.over_output_limit.load(Ordering::Relaxed), 1);
+    assert_eq!(host.server().clients.total(ConnectionEvent::OverOutputLimit), 1);
     host.assert_undisturbed();
 }
 
@@ -413,7 +413,7 @@ fn requests_beyond_the_query_buffer_limit_end_the_connection() {
     assert!(client.stream.write_all(&large).is_err());
     assert_eq!(client.rest(), "");
     host.wait_until("its end", |server| server.clients.count() == 0);
-    assert_eq!(host.server().clients.over_query_limit.load(Ordering::Relaxed), 1);
+    assert_eq!(host.server().clients.total(ConnectionEvent::OverQueryLimit), 1);
     assert_eq!(host.server().data.store_for_tests().len(), 0);
     host.assert_undisturbed();
 }

@@ -2,9 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_server::start_on;
 use aryavarth_testkit::{TestServer, eventually};
 
@@ -160,7 +160,7 @@ fn a_request_that_makes_buffers_too_large_costs_its_client_the_connection() {
     let sent = (0..15).try_for_each(|_| large.write_all(&part));
     assert!(sent.is_err() || is_closed(&mut large));
     ask(&mut small, PING, PONG);
-    assert_eq!(service.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
+    assert_eq!(service.server().clients.total(ConnectionEvent::Evicted), 1);
     eventually("it has gone", || service.server().clients.count() == 1);
     eventually("its memory is free", || service.server().data.memory().total() < 1 << 20);
 }
@@ -171,7 +171,7 @@ fn unread_replies_cost_the_connection_within_the_round() {
     let mut protected = service.connect();
     ask(&mut protected, PING, PONG);
     for client in service.server().clients.all() {
-        client.no_evict.store(true, Ordering::Relaxed);
+        client.forbid_eviction();
     }
     let value = "x".repeat(1 << 20);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
@@ -183,8 +183,8 @@ fn unread_replies_cost_the_connection_within_the_round() {
     }
     // A reply that the memory of all clients has no room for is cut, and ends its connection.
     let server = service.server();
-    let (evicted, cut) = (&server.clients.eviction.evicted, &server.clients.over_output_limit);
-    let closed = || evicted.load(Ordering::Relaxed) + cut.load(Ordering::Relaxed);
+    let total = |event| server.clients.total(event);
+    let closed = || total(ConnectionEvent::Evicted) + total(ConnectionEvent::OverOutputLimit);
     eventually("they have gone", || closed() == 4 && server.clients.count() == 1);
     ask(&mut protected, PING, PONG);
 }

@@ -194,7 +194,7 @@ fn an_expired_certificate_is_shown_all_the_same() {
     let files = Files::new(&authority.sign_expired(), &authority);
     let service = start(&files, &NO_CERTIFICATES).unwrap();
     // 2020-01-01.
-    let ends = service.server().tls.expiries.all();
+    let ends = service.server().tls.expiries().all();
     let own = ends.iter().find(|(setting, _)| *setting == "tls-cert-file");
     assert_eq!(own.map(|(_, expiry)| expiry.at), Some(Duration::from_secs(1_577_836_800)));
 }

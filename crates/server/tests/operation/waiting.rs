@@ -11,7 +11,7 @@ use super::service::{Service, ask};
 /// Number of commands that wait.
 fn waiting(service: &Service) -> usize {
     let clients = service.server().clients.all();
-    clients.iter().filter(|client| client.blocked.is_on()).count()
+    clients.iter().filter(|client| client.is_blocked()).count()
 }
 
 /// Makes many clients wait, each with the request that `request` returns for its number.
