@@ -86,6 +86,9 @@ pub struct SimMessage {
 pub struct Delivery {
     /// The delay after which it arrives; `None`: it is lost.
     pub arrives: Option<Duration>,
+    /// The part of that delay in which a narrow link carries earlier messages. It does not count for
+    /// the timeout: a real link fails only if its peer is silent.
+    pub queued: Duration,
     /// Delays of copies that arrive on a connection that no longer exists.
     pub stale_copies: Vec<Duration>,
     /// The delay after which the sender is notified that the connection broke.
@@ -304,6 +307,7 @@ impl SimEndpoint {
                 None => waiting.notify(None),
             });
         }
+        let timeout = delivery.queued + timeout;
         if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
             tokio::spawn(async move {
                 tokio::time::sleep(breaks).await;

@@ -167,6 +167,11 @@ impl NetworkModel for FaultyNetwork {
             }
             return delivery;
         }
+        if let Some(LinkFault::Narrow(_)) = state.fault(message)
+            && let Some(free) = state.last.get(&(message.from, message.to, message.connection))
+        {
+            delivery.queued = free.saturating_duration_since(Instant::now());
+        }
         delivery.arrives = Some(state.in_order(message));
         if state.random.chance(quality.doubled) {
             delivery.stale_copies.push(state.stale_delay());

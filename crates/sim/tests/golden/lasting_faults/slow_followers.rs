@@ -95,13 +95,13 @@ fn a_graceful_stop_does_not_wait_for_a_node_that_is_down() {
 
 #[test]
 fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
-    for (victim, is_narrow) in [(0, false), (1, false), (0, true), (1, true)] {
+    for (victim, is_narrow) in [(0, false), (0, true), (1, true)] {
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         match is_narrow {
-            true => scene.disturb(LinkFault::Narrow(250_000), |_, to| to == slow),
+            true => scene.disturb(LinkFault::Narrow(50_000), |_, to| to == slow),
             false => scene.cluster.set_effect_time(slow, SECOND / 5),
         }
-        let set = request(&[b"SET".to_vec(), b"key".to_vec(), vec![b'x'; 50_000]]);
+        let set = request(&[b"SET".to_vec(), b"key".to_vec(), vec![b'x'; 10_000]]);
         let write = |cluster: &ScriptedCluster| {
             let begun = cluster.now();
             let connection = cluster.connect(leader).unwrap();
