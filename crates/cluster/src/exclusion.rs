@@ -47,11 +47,43 @@ pub(crate) fn add(
     node: &Node,
     mut nodes: BTreeSet<u64>,
 ) -> Result<(), NodeError> {
-    nodes.extend(node.roster().excluded().iter().map(|node| node.0));
+    nodes.extend(ids(&node.roster().excluded()));
+    write(data_dir, cluster, nodes.clone())?;
+    node.roster().exclude(nodes.into_iter().map(NodeId));
+    Ok(())
+}
+
+fn write(data_dir: &DataDir, cluster: ClusterId, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
     let written = Written { cluster: cluster.0, nodes };
     data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default())?;
-    node.roster().exclude(written.nodes.into_iter().map(NodeId));
     Ok(())
+}
+
+/// Notes that this node is excluded, and returns the error that ends it. A service manager restarts
+/// its process, which must not serve if it is cut off again.
+pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> NodeError {
+    let noted = read(data_dir, cluster).and_then(|mut nodes| {
+        nodes.insert(node);
+        write(data_dir, cluster, ids(&nodes))
+    });
+    if let Err(error) = noted {
+        tracing::error!(%error, "{FILE} not written: do not start this node again");
+    }
+    NodeError::Refused(notice(node))
+}
+
+/// Whether a node with this topology must end, because another one has excluded `theirs`.
+pub(crate) fn ends(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
+    let own = ids(&of(topology));
+    if own.is_subset(theirs) || own.is_superset(theirs) {
+        return theirs.contains(&node.0);
+    }
+    // Both parts were recovered. The one that has excluded fewer nodes goes on.
+    (theirs.len(), theirs) < (own.len(), &own)
+}
+
+pub(crate) fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
+    nodes.iter().map(|node| node.0).collect()
 }
 
 /// The nodes that a topology excludes.

@@ -549,7 +549,7 @@ pub enum Difference {
 }
 
 /// What other nodes know of a node's log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
     /// Up to where the log was synced.
@@ -558,9 +558,9 @@ pub struct Progress {
     pub is_running: bool,
     /// Whether the node has the only replica of a shard.
     pub is_alone: bool,
-    /// The cluster that was recovered without the node, if any.
+    /// The cluster that was recovered without the node, if any, and all nodes that it excludes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub excluded_from: Option<u64>,
+    pub excluded_from: Option<(u64, BTreeSet<u64>)>,
 }
 
 /// The text of an error, without the advice to retry: the kind of the response says that, and only

@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use aryavarth_replication::{Error, Timeout};
-use aryavarth_topology::{MAX_VOTERS, NodeSet, NodeState, Topology};
+use aryavarth_topology::{MAX_VOTERS, NodeState, Topology};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -29,21 +29,6 @@ use crate::recovery::service::{RecoveryService, SILENCE};
 /// Interval between two notices to an address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
-impl Notice {
-    /// Whether it ends a node whose topology excludes `own`.
-    fn ends(&self, node: u64, own: &BTreeSet<u64>) -> bool {
-        if own.is_subset(&self.excluded) || own.is_superset(&self.excluded) {
-            return self.excluded.contains(&node);
-        }
-        // Both parts were recovered. The one that has excluded fewer nodes goes on.
-        (self.excluded.len(), &self.excluded) < (own.len(), own)
-    }
-}
-
-fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
-    nodes.iter().map(|node| node.0).collect()
-}
-
 /// The peer addresses of the nodes that a topology does not exclude.
 fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
     let excluded = exclusion::of(topology);
@@ -57,8 +42,7 @@ pub(crate) async fn answer(
 ) -> Result<PeerResponse, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     let id = service.knowledge.id();
-    if notice.cluster != topology.cluster().0 || !notice.ends(id.0, &ids(&exclusion::of(&topology)))
-    {
+    if notice.cluster != topology.cluster().0 || !exclusion::ends(id, &topology, &notice.excluded) {
         return Ok(PeerResponse::Done);
     }
     let unknown = &addresses_of_members(&topology) - &notice.addresses;
@@ -113,7 +97,7 @@ impl Fencer {
     async fn notify_all(&mut self, topology: &Topology) -> BTreeSet<String> {
         let notice = encode(&PeerRequest::Recovered(Notice {
             cluster: topology.cluster().0,
-            excluded: ids(&exclusion::of(topology)),
+            excluded: exclusion::ids(&exclusion::of(topology)),
             addresses: self.addresses.clone(),
         }));
         let mut targets = self.addresses.clone();

@@ -9,7 +9,6 @@ use crate::base::Base;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::files::identity_file::FILE;
 use crate::knowledge::Knowledge;
 use crate::leadership::time_marks::TimeMarks;
 use crate::lifetime::Lifetime;
@@ -62,12 +61,11 @@ impl RecoveryService {
         exclusion::add(&self.context.options.data_dir, self.identity.cluster, &self.node, nodes)
     }
 
-    /// Ends this node for good. A service manager restarts its process, which must not serve if it is
-    /// cut off again.
+    /// Ends this node for good: the cluster was recovered without it.
     pub(crate) async fn end_this_node(&self) {
-        if let Err(error) = self.exclude([self.knowledge.id().0].into()).await {
-            tracing::error!(%error, "{FILE} not written: do not start this node again");
-        }
-        self.context.host.shutdown(NodeError::Refused(exclusion::notice(self.knowledge.id())));
+        let _alone = self.replicas.lock_changes().await;
+        let data_dir = &self.context.options.data_dir;
+        let why = exclusion::accept(data_dir, self.identity.cluster, self.knowledge.id());
+        self.context.host.shutdown(why);
     }
 }

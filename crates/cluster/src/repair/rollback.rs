@@ -222,8 +222,9 @@ pub(crate) async fn check(
     let begun = Instant::now();
     loop {
         let reported = ask_all(options, &identity_file, node, &others).await;
-        if reported.iter().any(|reported| reported.excluded_from == Some(cluster.0)) {
-            return Err(NodeError::Refused(exclusion::notice(node)));
+        let mut recoveries = reported.iter().filter_map(|reported| reported.excluded_from.as_ref());
+        if recoveries.any(|(of, lost)| *of == cluster.0 && exclusion::ends(node, &known, lost)) {
+            return Err(exclusion::accept(&options.data_dir, cluster, node));
         }
         let Some(furthest) = reported.into_iter().max_by_key(|reported| reported.synced) else {
             return Ok(());
@@ -338,7 +339,8 @@ impl RollbackDetector {
         let is_running =
             known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
         let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
-        let excluded_from = self.node.roster().is_excluded(node).then_some(self.cluster.0);
+        let excluded = exclusion::ids(&self.node.roster().excluded());
+        let excluded_from = excluded.contains(&node.0).then_some((self.cluster.0, excluded));
         Progress { synced, is_running, is_alone, excluded_from }
     }
 

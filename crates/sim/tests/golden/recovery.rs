@@ -205,12 +205,18 @@ fn a_survivor_ends_the_lost_nodes_while_the_meta_group_is_down() {
 }
 
 #[test]
-fn lost_nodes_that_have_ended_do_not_start_while_they_are_cut_off() {
+fn lost_nodes_that_have_ended_do_not_start_without_the_survivors() {
     let mut session = begin("!shards 1");
-    perform(&mut session, "!start 2 3; !sleep 3000ms; !crash 2; !crash 3");
+    perform(&mut session, "!start 2 3; !sleep 3000ms; !crash 2; !cut 1 | 3");
     recover(&mut session);
-    perform(&mut session, "!launch 2; !launch 3; !sleep 1000ms; !cut 1 | 2 3");
-    expect_fenced(&mut session, &[2, 3]);
+    // Node 2 learns of the recovery at its start, and node 3 later.
+    let notice = "the cluster was recovered without node <any>";
+    expect(&mut session, "!start 2", notice);
+    perform(&mut session, "!repair");
+    expect(&mut session, "~!ended 3", notice);
+    perform(&mut session, "!crash 1");
+    expect(&mut session, "!start 2", notice);
+    expect_fenced(&mut session, &[3]);
 }
 
 #[test]
@@ -221,7 +227,8 @@ fn of_two_recovered_parts_the_smaller_one_ends() {
     perform(&mut session, "@1");
     let plan = recover(&mut session);
     assert!(!plan.contains(NOTHING));
-    perform(&mut session, "!repair; !sleep 15000ms");
+    // At their start, the nodes of the larger part learn that the other has excluded them.
+    perform(&mut session, "!crash 1; !crash 2; !repair; !start 1 2; !sleep 15000ms");
     expect_fenced(&mut session, &[3]);
     check_keys(&mut session, &plan);
 }
