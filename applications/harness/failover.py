@@ -96,14 +96,14 @@ def run(commands, options, target):
         for machine in servers.machines:
             stack.callback(machine.kill)
             machine.start()
-        servers.await_whole()
+        servers.await_healthy()
         with ExitStack() as running:
             writers = [start(*command, servers, running, target) for command in commands]
             await_writes(writers)
             faults = [cause(name, servers, writers) for name in ("killed", "paused", "handed over")]
         for writer in writers:
             writer.reader.join()
-        return report(writers, faults, servers.await_whole().url)
+        return report(writers, faults, servers.await_healthy().url)
 
 
 def start(application, command, servers, stack, target):
@@ -126,7 +126,7 @@ def await_writes(writers):
 
 def cause(name, servers, writers):
     """Takes the leadership from the leader, and returns when all machines and writers work again."""
-    leader = servers.await_whole()
+    leader = servers.await_healthy()
     others = [machine for machine in servers.machines if machine is not leader]
     time.sleep(CALM)
     begin = time.monotonic()
@@ -144,7 +144,7 @@ def cause(name, servers, writers):
         leader.start()
     elif name == "paused":
         leader.signal(signal.SIGCONT)
-    servers.await_whole()
+    servers.await_healthy()
     time.sleep(CALM)
     await_writes(writers)
     print(f"leader {name}: another one after {elected - begin:.2f} s", flush=True)

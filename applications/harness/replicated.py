@@ -49,7 +49,7 @@ class Replicated:
     def __init__(self, directory, log):
         self.machines = [Machine(directory / str(number), log) for number in range(3)]
 
-    def await_whole(self):
+    def await_healthy(self):
         """Waits until all machines work and name the same leader. Returns that machine."""
         found = []
 

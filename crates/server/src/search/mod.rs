@@ -4,4 +4,4 @@
 pub(crate) mod backpressure;
 pub(crate) mod call;
 pub(crate) mod permission;
-pub(crate) mod question;
+pub(crate) mod request;

@@ -69,7 +69,7 @@ fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestClust
 /// Has all nodes read their certificates again.
 fn reload(cluster: &TestCluster) {
     let reloaded = "certificates between nodes reloaded";
-    let before: Vec<usize> = (0..3).map(|node| cluster.has_said(node, reloaded)).collect();
+    let before: Vec<usize> = (0..3).map(|node| cluster.count_in_log(node, reloaded)).collect();
     for (node, before) in before.into_iter().enumerate() {
         cluster.signal(node, "-HUP");
         cluster.await_log(node, reloaded, before + 1);
@@ -98,7 +98,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     cluster.kill(3);
     files.issue(&cluster, 3, &authority, YEAR);
     cluster.run(3);
-    cluster.await_whole();
+    cluster.await_healthy();
     assert_eq!(nodes(&cluster), 4);
 }
 
@@ -106,7 +106,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
 fn restart(cluster: &mut TestCluster, node: usize) {
     cluster.kill(node);
     cluster.run(node);
-    cluster.await_whole();
+    cluster.await_healthy();
 }
 
 #[test]
@@ -122,19 +122,19 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     }
     std::thread::sleep((valid + Duration::from_secs(2)).saturating_sub(begun.elapsed()));
     cluster.await_log(0, "certificate has expired", 1);
-    assert!(cluster.said(0).contains("0.pem"), "{}", cluster.said(0));
+    assert!(cluster.log(0).contains("0.pem"), "{}", cluster.log(0));
     // Connections that are open go on.
     load.await_more(300);
     cluster.kill(2);
     cluster.start_process(2);
     // Each side has an expired certificate, so it depends on who is the first to check.
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
-    eventually("a reason is logged", || reasons.iter().any(|it| cluster.has_said(0, it) > 0));
+    eventually("a reason is logged", || reasons.iter().any(|it| cluster.count_in_log(0, it) > 0));
     for node in 0..3 {
         files.issue(&cluster, node, &authority, YEAR);
     }
     reload(&cluster);
-    cluster.await_whole();
+    cluster.await_healthy();
     load.await_more(300);
     load.judge(&cluster);
 }

@@ -104,8 +104,8 @@ fn a_sharded_cluster_shares_settings_and_users() {
     show_and_end_differences(&cluster);
 
     let new = cluster.add();
-    eventually("the new node does not join", || cluster.has_said(new, "setting applied") == 2);
-    cluster.await_whole();
+    eventually("the new node does not join", || cluster.count_in_log(new, "setting applied") == 2);
+    cluster.await_healthy();
     let steps = [("AUTH alice hunter2", "OK"), ("CONFIG GET timeout", "[timeout 200]")];
     expect(&mut connect(&cluster, new), &steps);
 
@@ -115,7 +115,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
     await_reply(&cluster, 2, "CONFIG GET timeout", "[timeout 100]");
     await_reply(&cluster, new, "CONFIG GET timeout", "[timeout 0]");
 
-    let log: String = (0..=new).map(|node| cluster.said(node)).collect();
+    let log: String = (0..=new).map(|node| cluster.log(node)).collect();
     for audited in [
         r#"command="config|cluster-set" arguments="timeout 200 maxmemory 1gb" user="default""#,
         r#"command="acl|cluster-setuser" arguments="alice on (redacted) +@all""#,
@@ -150,7 +150,7 @@ fn refuse_what_cannot_be_shared(cluster: &TestCluster) {
 
 /// Local changes override cluster-wide entries until these are set again.
 fn show_and_end_differences(cluster: &TestCluster) {
-    cluster.await_whole();
+    cluster.await_healthy();
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
     expect(&mut connect(cluster, 2), &steps);
     assert_eq!(change(cluster, 2, "CONFIG CLUSTER-SET maxmemory 2gb"), "OK");
@@ -255,7 +255,7 @@ fn a_restarted_node_without_a_leader_waits_two_seconds_or_five_with_entries() {
         assert!(started.elapsed() >= Duration::from_secs(seconds));
         assert!(listening.elapsed() < Duration::from_secs(seconds + 3));
         (1..3).for_each(|node| cluster.run(node));
-        cluster.await_whole();
+        cluster.await_healthy();
         change(&cluster, 0, "ACL DELUSER bob");
     }
 }

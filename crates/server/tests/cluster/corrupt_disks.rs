@@ -116,7 +116,7 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
         match connection.ask(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
             // The read has waited for the repair. On a busy machine, that may take too long.
-            Reply::Bulk(bytes) if cluster.has_said(leader, "corrupt record found") > 0 => {
+            Reply::Bulk(bytes) if cluster.count_in_log(leader, "corrupt record found") > 0 => {
                 assert_eq!(bytes, value(7).as_bytes());
                 true
             }
@@ -151,8 +151,8 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
         "the corruption is not met",
         || matches!(read(&cluster, 2, KEYS), Some(Reply::Error(it)) if it.starts_with("IOERR ")),
     );
-    assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
-    assert!(cluster.has_said(2, "cannot be repaired in place") > 0, "{}", cluster.said(2));
+    assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
+    assert!(cluster.count_in_log(2, "cannot be repaired in place") > 0, "{}", cluster.log(2));
     // With `on-damage = "stop"`, the node is what it was, and so is its store.
     let mut command = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
     let stopped = cluster.start_command(2, command.args(["--on-damage", "stop"]));
@@ -171,10 +171,10 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     cluster.run(2);
     if opens {
         // Allowed to be replaced again, it is.
-        assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
+        assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
         cluster.run(2);
     }
-    cluster.await_whole();
+    cluster.await_healthy();
     await_read(&cluster, 2);
     load.await_more(200);
     load.judge(&cluster);
@@ -235,6 +235,6 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
                     == Reply::Bulk(value(number).into_bytes())
             });
         }
-        assert_eq!(cluster.has_said(node, "asking the other nodes to replace"), 0);
+        assert_eq!(cluster.count_in_log(node, "asking the other nodes to replace"), 0);
     }
 }

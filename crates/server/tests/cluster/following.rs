@@ -153,7 +153,7 @@ fn the_data_stays_until_a_snapshot_is_complete() {
     drop(listener);
     cluster.kill(leader);
     cluster.run(leader);
-    cluster.await_whole();
+    cluster.await_healthy();
     let steps = [("REPLICAOF NO ONE", "OK"), ("GET old", "1"), ("SET new 1", "OK")];
     eventually("it has no leader", || ask(&mut connect(&cluster, follower), steps[0].0) == "OK");
     expect(&mut connect(&cluster, follower), &steps);

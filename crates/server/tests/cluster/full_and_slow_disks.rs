@@ -87,9 +87,9 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
         // Until the log has to grow, no client notices.
         let mut filler = Client::impatient(cluster.addresses());
         let value = "x".repeat(100_000);
-        let before = cluster.has_said(1, "full");
+        let before = cluster.count_in_log(1, "full");
         let begun = Instant::now();
-        while cluster.has_said(1, "full") == before {
+        while cluster.count_in_log(1, "full") == before {
             assert!(
                 begun.elapsed() < TIMEOUT,
                 "in round {round} node 1 does not say that it is full"
@@ -101,7 +101,7 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
         load.await_all_written(BOUND);
         load.await_more(200);
         disk.free();
-        cluster.await_whole();
+        cluster.await_healthy();
         load.await_all_written(BOUND);
     }
     load.judge(&cluster);

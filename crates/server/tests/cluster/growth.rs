@@ -53,7 +53,7 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     let mut cluster = TestCluster::plan(5, 5).timeouts(Timeouts::Short).begun();
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
-    cluster.await_whole();
+    cluster.await_healthy();
     // The leader that all nodes know cannot lead: another one led meanwhile, and has logged something in every group.
     cluster.kill(0);
     for node in 1..5 {
@@ -64,7 +64,7 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     (1..5).for_each(|node| cluster.kill(node));
     cluster.move_all();
     (0..5).for_each(|node| cluster.run(node));
-    cluster.await_whole();
+    cluster.await_healthy();
     read_all(&cluster, 100);
 }
 
@@ -123,10 +123,10 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     read_all(&cluster, 100);
     let (code, said) = cluster.operate(0, &["undrain", &named]);
     assert_eq!(code, Some(0), "{said}");
-    cluster.await_whole();
+    cluster.await_healthy();
     // With a fourth it can be spared.
     cluster.add();
-    cluster.await_whole();
+    cluster.await_healthy();
     cluster.allow_exit(2);
     let (code, said) = cluster.operate(0, &["remove", &named, "--until-done"]);
     assert_eq!(code, Some(0), "{said}");

@@ -138,7 +138,7 @@ fn restart_all(mut cluster: TestCluster) {
         writers.await_progress();
         assert_eq!(cluster.stop(stopped), Some(0));
         cluster.run(stopped);
-        cluster.await_whole();
+        cluster.await_healthy();
         writers.await_progress();
     }
     writers.check(&cluster);

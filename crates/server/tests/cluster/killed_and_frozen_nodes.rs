@@ -17,7 +17,7 @@ fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
         cluster.kill(chief);
         load.await_more(300);
         cluster.run(chief);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     load.judge(&cluster);
 }
@@ -73,7 +73,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
             })
         };
         let clients: Vec<_> = (0..16).map(write).collect();
-        assert_eq!(cluster.stop(node), Some(0), "{}", cluster.said(node));
+        assert_eq!(cluster.stop(node), Some(0), "{}", cluster.log(node));
         for client in clients {
             match client.join().unwrap() {
                 (Ok(Reply::Error(why)), since_write) if why.starts_with("MOVED") => {
@@ -85,7 +85,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
             }
         }
         cluster.run(node);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     assert!(redirected > 0, "no leader has redirected a writer");
 }
@@ -97,9 +97,9 @@ fn a_rolling_restart_shows_no_error_but_closed_connections() {
     let load = Load::start(&cluster);
     for node in 0..3 {
         load.await_more(200);
-        assert_eq!(cluster.stop(node), Some(0), "{}", cluster.said(node));
+        assert_eq!(cluster.stop(node), Some(0), "{}", cluster.log(node));
         cluster.run(node);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     load.judge(&cluster);
 }

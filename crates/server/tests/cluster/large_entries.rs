@@ -11,7 +11,7 @@ const ATTEMPTS: usize = 10;
 
 /// How many leaders were elected since the start, without planned transfers.
 fn elections(cluster: &TestCluster) -> isize {
-    let count = |what| (0..3).map(|node| cluster.has_said(node, what) as isize).sum::<isize>();
+    let count = |what| (0..3).map(|node| cluster.count_in_log(node, what) as isize).sum::<isize>();
     count("elected leader of shard") - count("moving leadership of shard")
 }
 

@@ -54,10 +54,10 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
     assert!(reply.starts_with("UNKNOWN"), "{reply}");
     await_write(&cluster, follower);
     eprintln!("writes succeed again after {:.1?}", begun.elapsed());
-    eventually("the cause is not logged", || cluster.has_said(leader, "check the MTU") > 0);
+    eventually("the cause is not logged", || cluster.count_in_log(leader, "check the MTU") > 0);
     await_risk(&cluster, follower, "large packets lost");
     cluster.network().set_mtu(leader, 1_500);
-    cluster.await_whole();
+    cluster.await_healthy();
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
         assert!(is_ready(&cluster, leader) && is_ready(&cluster, third));
         assert_eq!(write(&cluster, third), "OK");
         cluster.network().join(&[(leader, follower)]);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
 }
 
@@ -107,7 +107,7 @@ fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
     eprintln!("round trips of {round_trip:?}: first write after {:.1?}", begun.elapsed());
     (1..3).for_each(|node| await_write(&cluster, node));
     eventually("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
-    cluster.await_whole();
+    cluster.await_healthy();
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl Load {
     /// Ends it, when the cluster is whole again, and judges: no order of what was seen contradicts it, and
     /// all replicas have the same in the end.
     pub fn judge(self, cluster: &TestCluster) {
-        cluster.await_whole();
+        cluster.await_healthy();
         let mut seen = self.end();
         for key in keys() {
             compare(cluster, &key, &mut seen);

@@ -89,7 +89,7 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
         work.await_sorts();
         cluster.run(node);
     }
-    cluster.await_whole();
+    cluster.await_healthy();
     work.is_over.store(true, Ordering::Relaxed);
     threads.into_iter().for_each(|thread| thread.join().unwrap());
 }

@@ -41,11 +41,11 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
     }
     for node in [1, 2] {
         assert_ne!(cluster.await_end(node), Some(0));
-        assert!(cluster.has_said(node, "recovered without node") > 0, "{}", cluster.said(node));
+        assert!(cluster.count_in_log(node, "recovered without node") > 0, "{}", cluster.log(node));
         std::fs::remove_dir_all(cluster.store(node)).unwrap();
         cluster.run(node);
     }
-    cluster.await_whole();
+    cluster.await_healthy();
     cluster.kill(0);
     await_replies(&cluster, 1, |key| format!("GET {key}"), "new");
 }
@@ -78,7 +78,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     await_replies(&cluster, 0, |key| format!("SET {key} old"), "OK");
     cluster.run(1);
     let heir = cluster.add();
-    cluster.await_whole();
+    cluster.await_healthy();
     let removed = cluster.id(2);
     cluster.kill(2);
     let remove = ["remove", &removed.to_string(), "--lost"];
@@ -89,7 +89,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
         });
     }
     let spare = cluster.add();
-    cluster.await_whole();
+    cluster.await_healthy();
     [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
 
     // The removed node has never heard of the only survivor.
@@ -114,7 +114,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     [2, spare].into_iter().for_each(|node| cluster.run(node));
     for node in [0, 1, heir] {
         assert_ne!(cluster.await_end(node), Some(0));
-        assert!(cluster.has_said(node, "recovered without node") > 0, "{}", cluster.said(node));
+        assert!(cluster.count_in_log(node, "recovered without node") > 0, "{}", cluster.log(node));
     }
     await_replies(&cluster, 2, |key| format!("GET {key}"), "old");
 }

@@ -27,7 +27,7 @@ fn assert_refused((code, said): (Option<i32>, String), why: &str) {
 
 /// How many clusters the nodes have founded, by their logs.
 fn founded(cluster: &TestCluster) -> usize {
-    (0..3).map(|node| cluster.has_said(node, "cluster founded cluster=")).sum()
+    (0..3).map(|node| cluster.count_in_log(node, "cluster founded cluster=")).sum()
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
     cluster.run(2);
     let (code, said) = init(&cluster, 1, &["--shards", "2"]);
     assert!(code == Some(0) && said.contains("3 nodes"), "{said}");
-    cluster.await_whole();
+    cluster.await_healthy();
     // Two shards and the meta group.
     assert_eq!(cluster.status(0).unwrap()["shards"].as_array().unwrap().len(), 3);
     for node in 0..3 {
@@ -66,7 +66,7 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
     // It becomes a new node with the same settings.
     let (code, said) = cluster.operate(0, &["remove", "1", "--lost"]);
     assert_eq!(code, Some(0), "{said}");
-    cluster.await_whole();
+    cluster.await_healthy();
     assert_eq!((cluster.id(1), founded(&cluster)), (4, 1));
 }
 
@@ -89,7 +89,7 @@ fn inits_at_once_on_all_nodes_found_one_cluster() {
         founded(cluster) > 0
     });
     assert_eq!(founded(cluster), 1);
-    cluster.await_whole();
+    cluster.await_healthy();
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn the_node_with_the_keys_of_a_standalone_server_founds() {
     assert_refused(init(&cluster, 2, &["--shards", "1"]), "has no shards");
     let (code, said) = init(&cluster, 2, &[]);
     assert_eq!(code, Some(0), "{said}");
-    cluster.await_whole();
+    cluster.await_healthy();
     cluster.await_status(0, "the key is not copied", |status| {
         let mut nodes = status["nodes"].as_array().unwrap().iter();
         status["mode"] == "replicated" && nodes.all(|node| node["keys"] == 1)
@@ -121,5 +121,5 @@ fn a_name_that_does_not_resolve_prevents_founding_but_not_joining() {
     assert_refused(cluster.operate(1, &["init"]), "must confirm");
     cluster.set_join(None);
     cluster.run(0);
-    cluster.await_whole();
+    cluster.await_healthy();
 }

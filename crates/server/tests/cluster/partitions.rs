@@ -45,7 +45,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
     std::thread::sleep(LEASE);
     assert_silent(&cluster, chief);
     cluster.network().join(&pairs);
-    cluster.await_whole();
+    cluster.await_healthy();
     load.await_all_written(BOUND);
     // Its cable is pulled, so that clients do not reach it either.
     let chief = cluster.chief();
@@ -68,7 +68,7 @@ fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
     others.iter().for_each(|other| cluster.network().cut(chief, *other));
     load.await_all_written(BOUND);
     others.iter().for_each(|other| cluster.network().repair(chief, *other));
-    cluster.await_whole();
+    cluster.await_healthy();
     // It receives nothing, and the others receive its messages.
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
@@ -98,7 +98,7 @@ fn a_node_leads_if_a_majority_receives_its_messages() {
     cluster.network().part(&bridge);
     load.await_all_written(BOUND);
     cluster.network().join(&bridge);
-    cluster.await_whole();
+    cluster.await_healthy();
     load.await_all_written(BOUND);
     // The leader hears one node, which hears two more; they are a majority, and have to come to lead though
     // that one still receives messages of the old leader. The fifth receives none.

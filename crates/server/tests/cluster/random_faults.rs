@@ -111,7 +111,7 @@ impl Victim {
             Fault::Kill => self.cluster.kill(node),
             Fault::Pause => self.cluster.signal(node, "-STOP"),
             Fault::Restart => {
-                assert_eq!(self.cluster.stop(node), Some(0), "{}", self.cluster.said(node));
+                assert_eq!(self.cluster.stop(node), Some(0), "{}", self.cluster.log(node));
             }
             Fault::KillAll => (0..self.nodes).for_each(|node| self.cluster.kill(node)),
             Fault::Alone => self.set(node, dead, dead),

@@ -62,7 +62,7 @@ fn assert_has(cluster: &TestCluster, generation: usize) {
 }
 
 fn phases_logged(cluster: &TestCluster, phase: &str) -> usize {
-    (0..3).map(|node| cluster.has_said(node, &format!("phase=\"{phase}\""))).sum()
+    (0..3).map(|node| cluster.count_in_log(node, &format!("phase=\"{phase}\""))).sum()
 }
 
 /// Kills the node that loads the new data: before the commit, and then in each of `phases`.
@@ -79,7 +79,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
     cluster.run(node);
 
     for (generation, phase) in (2..).zip(phases) {
-        cluster.await_whole();
+        cluster.await_healthy();
         let (node, before) = (loader(&cluster), phases_logged(&cluster, phase));
         let mut connection = stage(&cluster, node, generation);
         connection.send(&["REPLACEDATA", "COMMIT"]).unwrap();
@@ -119,7 +119,7 @@ fn a_backup_of_several_shards_has_the_old_data_if_it_is_replaced_meanwhile() {
     let target = directory.path().join("backup");
     let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
     let backup = command.stdout(Stdio::piped()).spawn().unwrap();
-    eventually("no backup begins", || cluster.has_said(0, "backup of shards started") > 0);
+    eventually("no backup begins", || cluster.count_in_log(0, "backup of shards started") > 0);
     send_signal(&backup.id().to_string(), "-STOP");
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     send_signal(&backup.id().to_string(), "-CONT");

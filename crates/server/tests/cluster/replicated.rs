@@ -231,7 +231,7 @@ fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
     cluster.kill(leader);
     load.await_more(200);
     cluster.run(leader);
-    cluster.await_whole();
+    cluster.await_healthy();
     let [leader, ..] = roles(&cluster);
     cluster.signal(leader, "-STOP");
     load.await_all_written(TIMEOUT);
@@ -341,18 +341,18 @@ fn a_single_server_becomes_replicated_and_then_sharded() {
     for node in 0..3 {
         assert_eq!(cluster.stop(node), Some(0));
         cluster.run(node);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     assert_eq!(cluster.operate(0, &["enable-sharding"]).0, Some(0));
     cluster.await_status(0, "no split", |status| status["shards"].as_array().unwrap().len() == 4);
-    cluster.await_whole();
+    cluster.await_healthy();
     assert_eq!(cluster.command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
 
     cluster = cluster.with(REPLICATED);
     cluster.kill(2);
     cluster.start_process(2);
     assert_ne!(cluster.await_end(2), Some(0));
-    assert!(cluster.has_said(2, "the cluster is sharded: start this node with --cluster") > 0);
+    assert!(cluster.count_in_log(2, "the cluster is sharded: start this node with --cluster") > 0);
 }
 
 #[test]
@@ -405,6 +405,6 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     std::fs::write(identity_file, text).unwrap();
     std::fs::remove_dir_all(directory.join("segments")).unwrap();
     cluster.run(2);
-    cluster.await_whole();
+    cluster.await_healthy();
     assert_ne!(cluster.id(2), old_id);
 }

@@ -52,7 +52,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
         let stored = String::from_utf8_lossy(&stored);
         assert!(stored.contains(DIGEST) && !stored.contains("hunter2"));
         let status = ask(&mut pinned(&cluster, node, "hunter2"), "CLUSTER STATUS");
-        let shown = status + &cluster.said(node);
+        let shown = status + &cluster.log(node);
         assert!(!["hunter2", DIGEST, "of-source"].iter().any(|it| shown.contains(it)), "{shown}");
     }
     expect(&mut connect(&cluster, other), &[("AUTH old", REFUSED)]);
@@ -67,7 +67,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
     expect(&mut connect(&cluster, follower), &[("AUTH bob old", REFUSED)]);
     // Its file still has the old users.
     expect(&mut first_connection(&mut cluster, leader), &in_force);
-    assert_eq!(cluster.has_said(leader, r#"users="bob default""#), 1);
+    assert_eq!(cluster.count_in_log(leader, r#"users="bob default""#), 1);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
     std::fs::write(file(leader), read(leader).replace("bob", "ann")).unwrap();
     assert_eq!(change(&cluster, leader, "ACL LOAD"), "OK");
     cluster.signal(follower, "-HUP");
-    eventually("the file is not read", || cluster.has_said(follower, "users reloaded") == 1);
+    eventually("the file is not read", || cluster.count_in_log(follower, "users reloaded") == 1);
     assert_eq!(ask_node(&cluster, follower, "ACL USERS"), "[ann default]");
     assert_eq!(change(&cluster, follower, "ACL SETUSER eve"), "OK");
     assert_eq!(change(&cluster, leader, "ACL SAVE"), "OK");
@@ -181,7 +181,7 @@ fn deleted_users_take_no_room_and_stay_deleted() {
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
     let mut cluster = TestCluster::plan(2, None).timeouts(Timeouts::Short).with(&["--replicated"]);
     cluster.run(0);
-    cluster.await_whole();
+    cluster.await_healthy();
     assert_eq!(change(&cluster, 0, "CONFIG SET requirepass hunter2 timeout 200"), "OK");
     cluster.signal(0, "-STOP");
     let mut early = first_connection(&mut cluster, 1);
@@ -189,7 +189,7 @@ fn a_new_node_gets_the_users_and_closes_earlier_connections() {
     assert_ne!(ask(&mut early, "ACL SETUSER eve on nopass +@all"), "OK");
     cluster.signal(0, "-CONT");
     eventually("an early connection stays open", || early.ask(&["PING"]).is_err());
-    eventually("the node does not join", || cluster.has_said(1, "the cluster overrides") == 1);
+    eventually("the node does not join", || cluster.count_in_log(1, "the cluster overrides") == 1);
     let steps = [("ACL USERS", "[default]"), ("CONFIG GET timeout", "[timeout 200]")];
     expect(&mut pinned(&cluster, 1, "hunter2"), &steps);
 }

@@ -23,7 +23,7 @@ fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
     cluster.kill(node);
     copy(&store, &image);
     cluster.run(node);
-    cluster.await_whole();
+    cluster.await_healthy();
     load.await_more(1000);
     // Others hear of it twice in each `cluster-timeout`.
     std::thread::sleep(std::time::Duration::from_secs(Timeouts::Short as u64));
@@ -46,7 +46,7 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
     assert!(said.contains(FOUND) && said.contains("join again"), "{said}");
     load.await_more(300);
     cluster.run(1);
-    cluster.await_whole();
+    cluster.await_healthy();
     load.judge(&cluster);
 }
 
@@ -67,7 +67,7 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     let (store, image) = (cluster.store(1), cluster.store(1).with_extension("image"));
     copy(&store, &image);
     cluster.run(1);
-    cluster.await_whole();
+    cluster.await_healthy();
     cluster.kill(2);
     write(&cluster, "second");
     (0..2).for_each(|node| cluster.kill(node));
@@ -79,12 +79,12 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     cluster.allow_exit(1);
     for _ in 0..2 {
         cluster.start_process(0);
-        assert_eq!(cluster.await_end(0), REFUSED, "{}", cluster.said(0));
+        assert_eq!(cluster.await_end(0), REFUSED, "{}", cluster.log(0));
     }
     assert!(
-        cluster.has_said(0, "has writes that its cluster has lost") >= 2,
+        cluster.count_in_log(0, "has writes that its cluster has lost") >= 2,
         "{}",
-        cluster.said(0)
+        cluster.log(0)
     );
     let mut export = Command::new(crate::program());
     export
@@ -97,7 +97,7 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     // goes on, as no other node knows.
     eventually("the others go on", || {
         if cluster.has_ended(1) {
-            assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.said(1));
+            assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.log(1));
             cluster.run(1);
         }
         cluster.command(1, &["get", "third"]).output().unwrap().stdout == b"value\n"

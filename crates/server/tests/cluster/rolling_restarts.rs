@@ -74,7 +74,7 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
     for node in 0..3 {
         assert_eq!(cluster.stop(node), Some(0));
         cluster.run(node);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     stop.store(true, Ordering::SeqCst);
     for client in clients {

@@ -150,7 +150,7 @@ fn check_nodes(shape: Shape) {
         unpack(&release.join(shape.sample()), &site);
         // All at once: a node that starts alone waits for the others before it serves.
         (0..NODES).for_each(|node| site.start_process(node));
-        site.await_whole();
+        site.await_healthy();
         check_contents(&release, &site, shape);
         for address in site.addresses() {
             check_user(&address);

@@ -68,8 +68,8 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
         number("last") > number("log_held") + u64::from(BOOKS) + FILLERS / 2
     });
     cluster.signal(behind, "-CONT");
-    eventually("no snapshot arrives", || cluster.has_said(behind, "snapshot installed") > 0);
-    cluster.await_whole();
+    eventually("no snapshot arrives", || cluster.count_in_log(behind, "snapshot installed") > 0);
+    cluster.await_healthy();
 
     let id = cluster.id(behind).to_string();
     eventually("the leader stays", || cluster.operate(third, &["transfer", "1", &id]).0 == Some(0));

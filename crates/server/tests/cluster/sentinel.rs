@@ -233,7 +233,12 @@ fn a_sharded_cluster_has_no_sentinel_port() {
     let mut cluster = TestCluster::plan(1, 1).with(&["--sentinel-port", "26379"]);
     cluster.start_process(0);
     assert_ne!(cluster.await_end(0), Some(0));
-    assert_eq!(cluster.has_said(0, "only a node of a replicated server"), 1, "{}", cluster.said(0));
+    assert_eq!(
+        cluster.count_in_log(0, "only a node of a replicated server"),
+        1,
+        "{}",
+        cluster.log(0)
+    );
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn the_others_go_on_when_lines_die_in_one_direction() {
     others.iter().for_each(|other| lines.set(chief, *other, Weather::Dead));
     load.await_all_written(BOUND);
     lines.set_all(Weather::Clear);
-    cluster.await_whole();
+    cluster.await_healthy();
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| lines.set(*other, chief, Weather::Dead));

@@ -36,7 +36,7 @@ impl Upgrade {
             }
             self.load.await_all_written(TIMEOUT);
             self.cluster.run(node);
-            self.cluster.await_whole();
+            self.cluster.await_healthy();
             self.lead_with(node);
             self.write_values();
         }
@@ -50,7 +50,7 @@ impl Upgrade {
         self.cluster.allow_exit(old);
         self.operate(&["remove", &self.cluster.id(old).to_string()]);
         self.cluster.await_end(old);
-        self.cluster.await_whole();
+        self.cluster.await_healthy();
         self.nodes[2] = new;
         self.lead_with(new);
     }
@@ -125,10 +125,10 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
         cluster.set_cluster_version(OLD);
         cluster.start_process(node);
         assert_eq!(cluster.await_end(node), REFUSED);
-        assert_eq!(cluster.has_said(node, "this release is too old"), 1);
+        assert_eq!(cluster.count_in_log(node, "this release is too old"), 1);
         cluster.set_cluster_version(NEW);
         cluster.run(node);
-        cluster.await_whole();
+        cluster.await_healthy();
     }
     load.judge(&cluster);
 }

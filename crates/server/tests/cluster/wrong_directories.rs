@@ -72,7 +72,7 @@ fn two_processes_are_not_one_node() {
     let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     let load = Load::start(&cluster);
     load.await_more(300);
-    assert_eq!(cluster.stop(2), Some(0), "{}", cluster.said(2));
+    assert_eq!(cluster.stop(2), Some(0), "{}", cluster.log(2));
     let twin = cluster.store(2).with_extension("twin");
     copy(&cluster.store(2), &twin);
     cluster.run(2);
@@ -93,14 +93,14 @@ fn a_node_of_another_cluster_is_ignored() {
     load.await_more(300);
     // One of another cluster comes to be where others look for one of this cluster.
     cluster.kill(2);
-    assert_eq!(other.stop(0), Some(0), "{}", other.said(0));
+    assert_eq!(other.stop(0), Some(0), "{}", other.log(0));
     // Without any keys it looks like a node whose disk was lost, and which founded a cluster rather than to join.
     let serve =
         |other: &TestCluster| cluster.serve(&other.store(0), other.address(0), cluster.peer(2));
     assert_refused(&mut serve(&other), &["has a node", "--join"]);
     other.run(0);
     eventually("the other cluster has a key", || ask(&mut connect(&other, 0), "SET k v") == "OK");
-    assert_eq!(other.stop(0), Some(0), "{}", other.said(0));
+    assert_eq!(other.stop(0), Some(0), "{}", other.log(0));
     let stranger = other.start_command(0, &mut serve(&other));
     load.await_more(300);
     cluster.await_log(0, "another cluster", 1);
@@ -141,7 +141,7 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
     assert!(said.contains(&reason), "{said}");
     // And there it is.
     let status = waiting.await_end().unwrap();
-    let logged = elsewhere.said(0);
+    let logged = elsewhere.log(0);
     assert_eq!(status.code(), REFUSED, "{logged}");
     assert!(logged.contains("secrets differ"), "{logged}");
     assert_eq!(cluster.status(0).unwrap()["nodes"].as_array().unwrap().len(), 1);

@@ -154,7 +154,7 @@ impl TestCluster {
     /// All of its nodes have started and have their replicas.
     pub fn begun(mut self) -> TestCluster {
         (0..self.sites.len()).for_each(|node| self.run(node));
-        self.await_whole();
+        self.await_healthy();
         self
     }
 
@@ -217,11 +217,11 @@ impl TestCluster {
     /// Starts a node, which founds the cluster if it is the first and joins it otherwise; or goes on. Returns once it
     /// listens.
     pub fn run(&mut self, node: usize) {
-        let before = self.has_said(node, "serving version");
+        let before = self.count_in_log(node, "serving version");
         self.start_process(node);
         let mut process = self.sites[node].process.take().unwrap();
-        process.await_ready(&self.log(node), || {
-            self.has_said(node, "serving version") > before
+        process.await_ready(&self.log_file(node), || {
+            self.count_in_log(node, "serving version") > before
                 && Connection::open(self.address(node)).is_ok()
         });
         self.sites[node].process = Some(process);
@@ -247,9 +247,9 @@ impl TestCluster {
             }
         }
         let process = match &self.network {
-            None => Process::spawn(&mut command, &self.log(node)),
+            None => Process::spawn(&mut command, &self.log_file(node)),
             Some(network) => network
-                .inside(&network.host(node), || Process::spawn(&mut command, &self.log(node))),
+                .inside(&network.host(node), || Process::spawn(&mut command, &self.log_file(node))),
         };
         self.sites[node].process = Some(process.unwrap());
     }
@@ -267,7 +267,7 @@ impl TestCluster {
 
     /// Starts a command of [`serve`](TestCluster::serve), with the log of a node. Returns at once.
     pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
-        Process::spawn(command, &self.log(node)).unwrap()
+        Process::spawn(command, &self.log_file(node)).unwrap()
     }
 
     /// Starts one more node on this machine; its number.
@@ -281,25 +281,25 @@ impl TestCluster {
         self.directory.path().join(format!("node-{node}"))
     }
 
-    fn log(&self, node: usize) -> Log {
+    fn log_file(&self, node: usize) -> Log {
         Log(self.directory.path().join(format!("node-{node}.log")))
     }
 
     /// What a node has logged.
-    pub fn said(&self, node: usize) -> String {
-        self.log(node).text()
+    pub fn log(&self, node: usize) -> String {
+        self.log_file(node).text()
     }
 
     /// How often a node has logged this.
-    pub fn has_said(&self, node: usize, what: &str) -> usize {
-        self.said(node).matches(what).count()
+    pub fn count_in_log(&self, node: usize, what: &str) -> usize {
+        self.log(node).matches(what).count()
     }
 
     /// Waits until a node has logged this at least `times` times.
     #[track_caller]
     pub fn await_log(&self, node: usize, what: &str, times: usize) {
-        let found = poll(TIMEOUT, || (self.has_said(node, what) >= times).then_some(()));
-        assert!(found.is_some(), "node {node} does not log {what:?}:\n{}", self.said(node));
+        let found = poll(TIMEOUT, || (self.count_in_log(node, what) >= times).then_some(()));
+        assert!(found.is_some(), "node {node} does not log {what:?}:\n{}", self.log(node));
     }
 
     pub fn address(&self, node: usize) -> &str {
@@ -357,7 +357,7 @@ impl TestCluster {
     /// Waits until a node has ended by itself; its exit code.
     pub fn await_end(&mut self, node: usize) -> Option<i32> {
         let status = self.sites[node].process.take().unwrap().await_end();
-        status.unwrap_or_else(|| panic!("node {node} does not end: {}", self.said(node))).code()
+        status.unwrap_or_else(|| panic!("node {node} does not end: {}", self.log(node))).code()
     }
 
     /// `aryavarth …` with the address of a node.
@@ -388,7 +388,7 @@ impl Drop for TestCluster {
         self.sites.iter_mut().for_each(|site| drop(site.process.take()));
         if std::thread::panicking() {
             for node in 0..self.sites.len() {
-                eprintln!("--- node {node}, the end of its log:\n{}", self.log(node).end());
+                eprintln!("--- node {node}, the end of its log:\n{}", self.log_file(node).end());
             }
         }
     }

@@ -52,14 +52,14 @@ impl TestCluster {
             }
             first_epoch = last_epoch;
         }
-        panic!("{what}: {:?}\n{}", self.status(node), self.said(node));
+        panic!("{what}: {:?}\n{}", self.status(node), self.log(node));
     }
 
     /// Waits until every running node is active, and every shard has all its replicas.
-    pub fn await_whole(&self) {
+    pub fn await_healthy(&self) {
         let running: Vec<usize> = self.live().collect();
         for node in &running {
-            self.await_status(*node, "the cluster does not become whole", |status| {
+            self.await_status(*node, "the cluster does not become healthy", |status| {
                 let active = status["nodes"].as_array().unwrap().iter();
                 let active =
                     active.filter(|node| node["state"] == "active" && node["sight"] == "reachable");

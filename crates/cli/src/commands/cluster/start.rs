@@ -98,7 +98,7 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
             }
         }
     }
-    if await_whole(arguments, directory, &mut nodes, &asked) {
+    if await_healthy(arguments, directory, &mut nodes, &asked) {
         greet(arguments, directory, &nodes);
     }
     while asked.load(Ordering::SeqCst) == 0 && report_ends(&mut nodes, directory) > 0 {
@@ -310,7 +310,7 @@ fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsiz
 }
 
 /// Waits until all running nodes have joined and have their replicas. Returns whether they have.
-fn await_whole(
+fn await_healthy(
     arguments: &Start,
     directory: &Path,
     nodes: &mut [Process],

@@ -84,7 +84,7 @@ impl Reports {
     }
 }
 
-fn said(summary: &Summary) -> String {
+fn describe(summary: &Summary) -> String {
     summary.problems.iter().map(|problem| format!("{}\n", problem.what)).collect()
 }
 
@@ -93,7 +93,7 @@ fn a_node_that_gets_no_copies_is_a_problem() {
     let seen = three();
     let stalled = BTreeMap::from([(NodeId(3), ShardId(2))]);
     let summary = Evidence { stalled, ..seen.evidence() }.summary();
-    assert!(said(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
+    assert!(describe(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
     let summary = seen.summary();
     assert_eq!((summary.state, &summary.outages[..]), (Condition::AtRisk, &[][..]));
     assert_eq!(
-        said(&summary),
+        describe(&summary),
         "node 3 (10.0.0.3:6379): unreachable for 12 s, 3 copies missing\n\
          the loss of node 1 or 2 would stop shards meta 1 2\n"
     );
@@ -150,12 +150,12 @@ fn stopped_replicas_of_reachable_nodes_do_not_count() {
     heartbeat.stopped.insert(1, Missing::DiskFull);
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
-    assert!(said(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
+    assert!(describe(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
     seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, Missing::DiskFull);
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::Down);
     assert_eq!(summary.outages[0].reason, OutageReason::NoMajority);
-    assert!(said(&summary).starts_with("shard 1 down: a majority of the copies is missing\n"));
+    assert!(describe(&summary).starts_with("shard 1 down: a majority of the copies is missing\n"));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_node_that_stops_is_reported_at_once() {
     seen.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
-    assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): stopping\n");
+    assert_eq!(describe(&summary), "node 2 (10.0.0.2:6379): stopping\n");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_slow_disk_is_reported() {
     seen.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
-    assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): disk slow, a sync takes 320 ms\n");
+    assert_eq!(describe(&summary), "node 2 (10.0.0.2:6379): disk slow, a sync takes 320 ms\n");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
-    assert!(said(&summary).contains("removed, and no other node can hold its 3 copies"));
+    assert!(describe(&summary).contains("removed, and no other node can hold its 3 copies"));
     let action = summary.problems[0].action.as_deref().unwrap();
     assert_eq!(action, "add a node (`serve --join`)", "a lower factor would drop a sound copy");
 }
@@ -209,7 +209,7 @@ fn a_drain_that_waits_for_a_node_is_reported() {
     seen.topology.apply(&drain).unwrap();
     let summary = seen.summary();
     assert_eq!(summary.state, Condition::Ok);
-    assert!(said(&summary).contains("drain waits"), "{summary:?}");
+    assert!(describe(&summary).contains("drain waits"), "{summary:?}");
     assert!(summary.problems[0].action.as_deref().unwrap().contains("cluster undrain 3"));
 }
 
@@ -230,14 +230,18 @@ fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();
     assert_eq!(
-        said(&summary),
+        describe(&summary),
         "node 5 (10.0.0.5:6379): removed, and the meta group keeps its place for another node\n"
     );
     let action = summary.problems[0].action.as_deref().unwrap();
     assert!(action.contains("`aryavarth cluster remove 5 --lost`"), "{action}");
     seen.topology.apply(&Change::note_leaving(node)).unwrap();
     let summary = seen.summary();
-    assert!(said(&summary).contains("removed, 1 copy not replaced yet"), "{}", said(&summary));
+    assert!(
+        describe(&summary).contains("removed, 1 copy not replaced yet"),
+        "{}",
+        describe(&summary)
+    );
 }
 
 #[test]
@@ -249,6 +253,10 @@ fn no_action_is_needed_while_another_node_can_hold_the_copies_of_a_removed_one()
     }
     seen.silent.insert(NodeId(3), Duration::from_secs(100));
     let summary = seen.summary();
-    assert!(said(&summary).contains("removed, 3 copies not replaced yet"), "{}", said(&summary));
+    assert!(
+        describe(&summary).contains("removed, 3 copies not replaced yet"),
+        "{}",
+        describe(&summary)
+    );
     assert!(summary.problems[0].action.as_deref().unwrap().starts_with("wait"));
 }

@@ -18,7 +18,7 @@ use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
 use crate::search::call::call_of;
 use crate::search::permission::{Permissions, check_access};
-use crate::search::question::{DuringSearch, Question};
+use crate::search::request::{DuringSearch, SearchRequest};
 
 const SCAN: &str = "O(1); the index then reads all keys in the background";
 
@@ -213,9 +213,9 @@ fn drop_index(
     let permissions = Permissions::of(cx);
     permissions.check_change(&definition)?;
     let (call, words) = (call_of(cx, &definition)?, OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]));
-    let question = Question { call, definition, words };
+    let search = SearchRequest { call, definition, words };
     if cx.mode == Mode::Transaction {
-        let keys = question.names(cx.server(), &question.begin(cx.server())?)?;
+        let keys = search.names(cx.server(), &search.begin(cx.server())?)?;
         cx.data().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
         change(cx, reply, forget)?;
         keys.iter().for_each(|key| cx.data().remove(key));
@@ -223,8 +223,8 @@ fn drop_index(
     }
     // The keys first, so that the command can be repeated after a failure.
     cx.offload_ok(reply, move |server| {
-        let keys = question.names(server, &question.begin(server)?)?;
-        let running = question.begin(server)?.without_deadlines();
+        let keys = search.names(server, &search.begin(server)?)?;
+        let running = search.begin(server)?.without_deadlines();
         let host = running.host();
         let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
         let mut applier = applier.map_err(CommandError::because)?;

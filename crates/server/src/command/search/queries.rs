@@ -15,7 +15,7 @@ use aryavarth_values::integer::parse_i64;
 use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
-use crate::search::question::{MALFORMED, Question, ask, ask_shards};
+use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards};
 
 const MATCHES: &str = "O(N) for N documents that match";
 
@@ -59,16 +59,16 @@ const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command 
 /// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`
 fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, (definition, args), reply, |question, server, reply| {
-        let words = question.words.args();
-        let request = question.parse(words, server)?;
-        let running = question.call.begin(&server.data, request.timeout)?;
-        let found = question.find(server, (words, &request), &running)?;
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let words = search.words.args();
+        let request = search.parse(words, server)?;
+        let running = search.call.begin(&server.data, request.timeout)?;
+        let found = search.find(server, (words, &request), &running)?;
         match (&request.kind, request.cursor()) {
             (Kind::Search(listing), _) => write_search(listing, &found, reply),
             (Kind::Aggregate(_), None) => write_rows(found.total, &found.rows, reply),
             (Kind::Aggregate(_), Some(options)) => {
-                let cursor = (question.definition.scope(), options);
+                let cursor = (search.definition.scope(), options);
                 server.search.cursors.open(cursor, found, server.data.memory(), reply)?;
             }
         }
@@ -99,8 +99,8 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 /// `FT.INFO index`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NotFound)?;
-    ask(cx, (definition, args), reply, |question, server, reply| {
-        let (Question { definition, words, .. }, running) = (question, question.begin(server)?);
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let (SearchRequest { definition, words, .. }, running) = (search, search.begin(server)?);
         let add = |sum: Counts, part: &Value| match part.elements() {
             [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
                 indexed: sum.indexed + *indexed as u64,
@@ -122,9 +122,9 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 /// `FT.TAGVALS index field`
 fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, (definition, args), reply, |question, server, reply| {
-        let running = question.begin(server)?;
-        let tags = question.names(server, &running)?;
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let running = search.begin(server)?;
+        let tags = search.names(server, &running)?;
         reply.set(tags.len());
         tags.iter().for_each(|tag| reply.bulk(tag));
         Ok(())
@@ -134,14 +134,14 @@ fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 /// `FT.MGET index key …`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, (definition, args), reply, |question, server, reply| {
-        let keys = question.words.args().from(2);
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let keys = search.words.args().from(2);
         let count = keys.len().to_string();
         let start =
             ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
         let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
-        let (request, running) = (question.parse(words.args(), server)?, question.begin(server)?);
-        let mut rows = question.find(server, (words.args(), &request), &running)?.rows;
+        let (request, running) = (search.parse(words.args(), server)?, search.begin(server)?);
+        let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
         rows.sort_by(|one, other| one.key.cmp(&other.key));
         reply.array(keys.len());
         for key in keys.iter() {
@@ -168,26 +168,26 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
     let [catalog::Entry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
     let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
-    ask(cx, (definition, args.from(3)), reply, move |question, server, reply| {
-        let (words, shards) = question.words.args().split_at(count);
-        let (indexer, definition) = (&server.search, &question.definition);
+    ask(cx, (definition, args.from(3)), reply, move |search, server, reply| {
+        let (words, shards) = search.words.args().split_at(count);
+        let (indexer, definition) = (&server.search, &search.definition);
         answer_for(&server.data, shards, |part, queues| {
             if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
-                let request = question.parse(words, server)?;
-                let running = question.call.begin(&server.data, request.timeout)?.of_shards(queues);
+                let request = search.parse(words, server)?;
+                let running = search.call.begin(&server.data, request.timeout)?.of_shards(queues);
                 let found = running
                     .read(indexer, definition, |it, host| it.search(&request, part, host))?;
                 found.encode(reply);
                 return Ok(());
             }
-            let running = question.begin(server)?.of_shards(queues);
+            let running = search.begin(server)?.of_shards(queues);
             if words.is(0, "FT.INFO") {
                 let counts =
                     running.read(indexer, definition, |index, _| Ok(index.counts(part)))?;
                 reply.array(2);
                 [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
             } else {
-                reply.bulks(question.own_names(server, &running, words, part)?.iter());
+                reply.bulks(search.own_names(server, &running, words, part)?.iter());
             }
             Ok(())
         })

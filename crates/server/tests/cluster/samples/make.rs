@@ -135,7 +135,7 @@ fn make_nodes(release: &Path, shape: Shape) {
     for node in 0..NODES {
         assert_eq!(site.stop(node), Some(0));
         site.run(node);
-        site.await_whole();
+        site.await_healthy();
     }
     site.await_spread();
     fill(&site, shape, "new");

@@ -33,7 +33,7 @@ pub(crate) const MALFORMED: CommandError =
     CommandError::text("ERR a node has sent a malformed part of a search");
 
 /// A command that reads an index.
-pub(crate) struct Question {
+pub(crate) struct SearchRequest {
     pub call: Call,
     pub definition: Arc<Definition>,
     /// The command, the name of the index, and the arguments.
@@ -45,7 +45,7 @@ pub(crate) fn ask(
     cx: &mut ServerContext<'_, '_>,
     (definition, args): (Arc<Definition>, Args<'_>),
     reply: &mut Reply<'_>,
-    answer: impl FnOnce(&Question, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
+    answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     // For the copy of the request, and for its parsed form.
     let bytes = 4 * args.bytes() + args.len() * OVERHEAD;
@@ -53,11 +53,14 @@ pub(crate) fn ask(
         return Err(NO_MEMORY);
     }
     let memory = cx.server().data.memory().hold(bytes);
-    let question =
-        Question { call: call_of(cx, &definition)?, definition, words: OwnedRequest::copy(args) };
+    let search = SearchRequest {
+        call: call_of(cx, &definition)?,
+        definition,
+        words: OwnedRequest::copy(args),
+    };
     cx.offload(reply, move |server, reply| {
         let _memory = memory;
-        answer(&question, server, reply)
+        answer(&search, server, reply)
     })
 }
 
@@ -69,7 +72,7 @@ fn defaults(server: &Server) -> Defaults {
     }
 }
 
-impl Question {
+impl SearchRequest {
     pub fn begin<'q>(&'q self, server: &'q Server) -> Result<Running<'q>, CommandError> {
         self.call.begin(&server.data, defaults(server).timeout)
     }
