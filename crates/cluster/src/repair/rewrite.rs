@@ -126,6 +126,11 @@ pub(super) async fn lead(
 ) -> Result<Bytes, NodeError> {
     let shard = group.shard();
     check_space(group)?;
+    // A group has one watch, and all its replicas may ask at once.
+    let turn = Arc::clone(service.turns.lock().entry(shard).or_default());
+    let turn =
+        tokio::time::timeout(service.knowledge.timing().of(APPLY_TIMEOUT), turn.lock_owned());
+    let _turn = turn.await.map_err(|_| later("another repair of the shard takes long"))?;
     let watch = group.watch(&keys).ok_or_else(|| later("the node cannot lead a repair now"))?;
     let status = group.status();
     let voters = voters(&status);

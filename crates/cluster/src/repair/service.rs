@@ -1,8 +1,10 @@
 //! The parts of a member that compare and repair records.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_replication::{EngineStore, Node};
+use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
 use crate::base::Base;
@@ -32,6 +34,8 @@ pub(crate) struct RepairService {
     pub(super) transfers: Arc<Transfers>,
     pub(super) differences: Arc<Differences>,
     pub(super) sessions: Sessions,
+    /// Held while this node leads a repair of the shard.
+    pub(super) turns: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl RepairService {
@@ -54,6 +58,7 @@ impl RepairService {
             transfers: Arc::clone(transfers),
             differences: Arc::clone(differences),
             sessions: Sessions::default(),
+            turns: Mutex::default(),
         }
     }
 }
