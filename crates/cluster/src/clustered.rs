@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Role, Timing};
-use aryavarth_topology::{NodeId, Reachability, ShardId};
+use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId};
 
 use crate::host::Later;
 use crate::local_shards::LocalShards;
@@ -79,11 +79,21 @@ impl Clustered {
         stays && (group.misses_leader() || self.member().is_some_and(is_missed))
     }
 
-    /// Whether the status has this node as behind, and another one as fit for clients.
+    /// Whether this node is behind, and another one is fit for clients.
     pub fn is_behind_others(&self) -> bool {
         let Some(member) = self.member() else { return false };
         let view = self.views.newest();
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
+        // The status may not get through a congested link, while the heartbeats of leaders do.
+        let has_fit_leader = |group: &Group| {
+            let leadership = group.leadership();
+            let leadership = leadership.borrow();
+            leadership.leader.as_ref().is_some_and(|leader| !is_behind(leader.node))
+        };
+        let mut groups = self.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
+        if groups.any(|(_, group)| group.is_behind() && has_fit_leader(&group)) {
+            return true;
+        }
         let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
         // Right after a start the node checks its replicas itself, and the status may be older.
         member.uptime() > self.timing.of(FAILURE_TIMEOUT)

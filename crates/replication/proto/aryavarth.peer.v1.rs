@@ -35,6 +35,9 @@ pub struct Request {
     /// From a leader: the first entry that some member may lack.
     #[prost(uint64, optional, tag = "15")]
     pub first_needed: ::core::option::Option<u64>,
+    /// In a heartbeat: the follower is too far behind to replace another replica.
+    #[prost(bool, tag = "16")]
+    pub behind: bool,
     #[prost(oneof = "request::Body", tags = "5, 6, 7, 8, 9, 10, 12")]
     pub body: ::core::option::Option<request::Body>,
 }

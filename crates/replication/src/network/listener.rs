@@ -130,7 +130,7 @@ impl Listener {
         }
         let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
-        replica.needed.note_report(request.first_needed);
+        replica.note_reports(&request);
         // On this thread: a later request must not reach the group before this one.
         let request = match request.encoded_len() {
             ..=DECODED_INLINE => wire::to_request(request),

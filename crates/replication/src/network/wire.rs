@@ -74,7 +74,7 @@ pub(crate) fn request(
     };
     let (shard, from, term) = (u32::from(shard.0), request.from.0, request.term.0);
     let lease_ms = request.lease.as_millis() as u32;
-    Ok(proto::Request { id: 0, shard, from, term, lease_ms, first_needed: None, body: Some(body) })
+    Ok(proto::Request { shard, from, term, lease_ms, body: Some(body), ..Default::default() })
 }
 
 pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> {

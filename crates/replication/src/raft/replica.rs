@@ -7,6 +7,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::Pledge;
@@ -96,6 +97,8 @@ pub(crate) struct Replica {
     /// Held by the writer until it ends.
     pub writing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
+    /// What the last heartbeat of a leader has said.
+    is_behind: AtomicBool,
     /// Notified after each step.
     changed: Notify,
     pub peers: Peers,
@@ -133,6 +136,7 @@ impl Replica {
             to_apply: Notify::new(),
             writing: Arc::default(),
             state: Mutex::new(state),
+            is_behind: AtomicBool::new(false),
             changed: Notify::new(),
             peers: context.peers.clone(),
             ticker: context.ticker.clone(),
@@ -231,8 +235,24 @@ impl Replica {
                 replica.note_answer(ticket, bytes, answer);
             }
         };
-        let first_needed = needed::report(&self.state().raft);
-        link.send(proto::Request { first_needed, ..encoded }, Box::new(on_answer));
+        let state = self.state();
+        let first_needed = needed::report(&state.raft);
+        let behind = matches!(request.body, Body::Heartbeat { .. })
+            && state.delays.of(&state.raft, ticket.to, self.timing).is_some();
+        drop(state);
+        link.send(proto::Request { first_needed, behind, ..encoded }, Box::new(on_answer));
+    }
+
+    /// Takes from a request what is not for the core.
+    pub fn note_reports(&self, request: &proto::Request) {
+        self.needed.note_report(request.first_needed);
+        if matches!(request.body, Some(proto::request::Body::Heartbeat(_))) {
+            self.is_behind.store(request.behind, Ordering::Relaxed);
+        }
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Relaxed)
     }
 
     /// The request had so many `bytes` of entries.
@@ -278,7 +298,12 @@ impl Replica {
             state.becomes_idle = state.raft.idle_follower(renewal);
             state.becomes_idle.is_some()
         });
-        accepted.unwrap_or(false)
+        let accepted = accepted.unwrap_or(false);
+        if accepted {
+            // It has applied all entries, and gets no more heartbeats of its own.
+            self.is_behind.store(false, Ordering::Relaxed);
+        }
+        accepted
     }
 
     /// Notifies the node if this answer says that a leader contradicts a committed entry.

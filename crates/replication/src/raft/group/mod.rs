@@ -139,6 +139,11 @@ impl Group {
         self.0.state().raft.misses_leader()
     }
 
+    /// On a follower: whether its leader counts it as [behind](crate::MemberStatus::behind).
+    pub fn is_behind(&self) -> bool {
+        self.0.is_behind() && !self.is_leader()
+    }
+
     /// Whether this node has stepped down since the last call, because its entries did not reach a
     /// majority.
     pub fn take_commit_failure(&self) -> bool {
