@@ -93,6 +93,19 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
 }
 
 #[test]
+fn an_invalid_definition_does_not_spoil_the_backups_of_a_server() {
+    let place = Place::new();
+    let valid = index("a", "\"n\"");
+    let invalid = index("b", "\"n\"").replace("SCHEMA", "OTHER");
+    place.text(&["import", &file(&place, "all.jsonl", &(invalid + &valid))]);
+    let (_server, _, port) = serve_with(&place, &[]);
+    let to = Place::new();
+    at(port, &to, &["backup", "copy"]).success();
+    to.text(&["restore", "copy"]);
+    assert_eq!(to.text(&["export", "-"]), valid);
+}
+
+#[test]
 fn an_export_fails_if_the_server_cannot_show_its_catalog() {
     let place = Place::new();
     KvStore::open(place.store()).unwrap().set(FUNCTIONS, "corrupt").unwrap();

@@ -15,6 +15,7 @@ use aryavarth_cluster::{Clustered, reserved};
 use aryavarth_data::Data;
 use aryavarth_data::changes::records;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_indexer::Definition;
 use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
 use aryavarth_values::catalog::{Entry, decode, encode};
@@ -193,7 +194,10 @@ impl CatalogStore {
 
 fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<Entry>, CommandError> {
     let Some(stored) = stored else { return Ok(Vec::new()) };
-    decode(&stored).map_err(|error| invalid(CommandError::because(error)))
+    let mut entries = decode(&stored).map_err(|error| invalid(CommandError::because(error)))?;
+    // An import into a directory does not check definitions. An invalid one would fail each restore.
+    entries.retain(|entry| !matches!(entry, Entry::Index(it) if Definition::of_entry(it).is_err()));
+    Ok(entries)
 }
 
 fn entries_of_setting(setting: Option<&str>) -> Result<Vec<Entry>, CommandError> {
