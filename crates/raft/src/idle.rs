@@ -28,7 +28,7 @@ pub struct Idle {
     last: EntryId,
     last_tick: Time,
     /// After this silence, another member is *late*. It is shorter than any timeout.
-    patience: Duration,
+    late_after: Duration,
     part: Part,
 }
 
@@ -89,7 +89,7 @@ impl Idle {
 
     /// Call this in place of [`Raft::tick`]. Returns false if the member must wake.
     pub fn tick(&mut self, now: Time) -> bool {
-        let stays = self.promised_at().is_some_and(|at| now <= at + self.patience);
+        let stays = self.promised_at().is_some_and(|at| now <= at + self.late_after);
         if stays {
             self.last_tick = now;
         }
@@ -113,7 +113,7 @@ impl Idle {
             return false;
         };
         let stays =
-            last == self.last && contact.seen_at.is_some_and(|at| now <= at + self.patience);
+            last == self.last && contact.seen_at.is_some_and(|at| now <= at + self.late_after);
         if stays {
             contact.promised_at = contact.promised_at.max(Some(sent));
             contact.seen_at = contact.seen_at.max(Some(now));
@@ -153,7 +153,7 @@ impl<D: Clone> Raft<D> {
         };
         let contacts = leader.followers.iter().map(contact).collect();
         let part = Part::Leader { contacts, trusted_lease: self.timeouts.trusted_lease() };
-        let mut idle = Idle { last, last_tick: self.last_tick, patience: lease / 2, part };
+        let mut idle = Idle { last, last_tick: self.last_tick, late_after: lease / 2, part };
         idle.tick(self.now).then_some(idle)
     }
 
@@ -165,8 +165,8 @@ impl<D: Clone> Raft<D> {
             && self.library.vote() == Vote { term: last.term, choice: Choice::Leader(leader) }
             && self.timer.leader_lease == lease;
         let part = Part::Follower { leader, lease, promised_at: self.now };
-        let patience = self.timer.lease() / 2;
-        is_idle.then_some(Idle { last, last_tick: self.last_tick, patience, part })
+        let late_after = self.timer.lease() / 2;
+        is_idle.then_some(Idle { last, last_tick: self.last_tick, late_after, part })
     }
 
     /// The last entry, if it has the current term, and nothing is left to write or to apply.

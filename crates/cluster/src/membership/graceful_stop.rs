@@ -31,7 +31,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 const LAST_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer wait is logged. From then on it outlasts an election or a silence of this length.
-const PATIENCE: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The other copies of a shard.
 enum Others {
@@ -93,16 +93,17 @@ async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
     while !stop.lifetime.is_stopping() {
         match others(&stop, &group, goal).await {
             Others::CatchingUp(node) => {
-                if begun.elapsed() >= PATIENCE && last_needed.replace(Instant::now()).is_none() {
+                if begun.elapsed() >= GRACE_PERIOD && last_needed.replace(Instant::now()).is_none()
+                {
                     tracing::warn!(
                         "stop delayed: node {node} is behind in shard {}; `SHUTDOWN NOW` does not wait",
                         group.shard()
                     );
                 }
             }
-            Others::Absent if last_needed.is_some_and(|at| at.elapsed() < PATIENCE) => {}
+            Others::Absent if last_needed.is_some_and(|at| at.elapsed() < GRACE_PERIOD) => {}
             // The request may have come during an election.
-            Others::Absent if begun.elapsed() < PATIENCE && is_another_behind(&stop) => {}
+            Others::Absent if begun.elapsed() < GRACE_PERIOD && is_another_behind(&stop) => {}
             Others::Ready | Others::Absent => break,
         }
         stop.lifetime.rest(interval).await;

@@ -70,7 +70,7 @@ struct MetaLeadership {
     elected: Instant,
     usage: UsageWatch,
     /// What the last look has seen, and when, if it found nothing to do.
-    settled: Option<(Inputs, Instant)>,
+    stable: Option<(Inputs, Instant)>,
 }
 
 /// What a look depends on, apart from the time and the settings.
@@ -132,7 +132,7 @@ impl Reconciler {
                     ordered: BTreeMap::new(),
                     elected: Instant::now(),
                     usage: UsageWatch::default(),
-                    settled: None,
+                    stable: None,
                 }),
             };
             for _ in 0..STEPS {
@@ -247,8 +247,8 @@ impl MetaLeadership {
         let inputs = self.inputs(service, &topology);
         let policy = service.context.host.policy();
         let pause = (PAUSE_PER_GROUP * topology.groups().len() as u32).min(policy.sample_interval);
-        self.settled.take_if(|(seen, at)| *seen != inputs || now >= *at + pause);
-        if self.settled.is_some() {
+        self.stable.take_if(|(seen, at)| *seen != inputs || now >= *at + pause);
+        if self.stable.is_some() {
             return Ok(Look::Nothing);
         }
         self.note_elections(&service.knowledge.lock().leaders, now);
@@ -271,7 +271,7 @@ impl MetaLeadership {
         }
         observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
         let Some(step) = next_step(&topology, &observed, Limits::default()) else {
-            self.settled = Some((inputs, now));
+            self.stable = Some((inputs, now));
             return Ok(Look::Nothing);
         };
         match step {

@@ -92,7 +92,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     cluster.await_healthy();
     [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
 
-    // The removed node has never heard of the only survivor.
+    // The removed node does not know the only survivor.
     cluster.set_join(Some(cluster.peer(spare).to_owned()));
     cluster.run(2);
     cluster.await_log(2, "is no member any more", 1);

@@ -49,7 +49,7 @@ fn backpressure_keeps_a_slow_majority_ready_to_take_over() {
 }
 
 #[test]
-fn one_slow_follower_is_a_risk_that_slows_nobody_and_stops_no_writes() {
+fn one_slow_follower_is_a_risk_that_slows_no_client_and_stops_no_writes() {
     for victim in 0..2 {
         // The slow one is the first to campaign.
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
