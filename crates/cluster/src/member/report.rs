@@ -16,6 +16,7 @@ use crate::health::assessment::Evidence;
 use crate::health::profiles;
 use crate::heartbeat::receiver;
 use crate::knowledge::last_seen::leaders;
+use crate::knowledge::votes_in_meta;
 use crate::member::Member;
 use crate::messages::{News, PeerRequest, PeerResponse};
 use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
@@ -29,11 +30,18 @@ impl Member {
     pub(crate) async fn status(&self) -> Result<ClusterStatus, NodeError> {
         let topology = self.topology().ok_or(NodeError::NoCluster)?;
         let news = overview(self, &topology).await;
+        let lacks_heartbeats = news.is_none() && !votes_in_meta(&self.known(), self.id());
+        let news = news.unwrap_or_else(|| receiver::overview(&self.heartbeat));
         let topology = match news.topology.as_deref().map(Topology::decode) {
             Some(Ok(newer)) => Arc::new(newer),
             _ => topology,
         };
-        Ok(Report::of(&news, &topology, self).status())
+        let mut status = Report::of(&news, &topology, self).status();
+        if lacks_heartbeats {
+            // Without them, no copy would count as missing. This says whether the node is cut off.
+            status.summary = self.known().summary.clone();
+        }
+        Ok(status)
     }
 
     /// The settings and users of the reachable nodes of a status.
@@ -42,15 +50,14 @@ impl Member {
     }
 }
 
-/// What the leader of the meta group knows. If it does not answer: what another voter knows, or this
-/// node.
-async fn overview(member: &Member, topology: &Topology) -> News {
+/// What the leader of the meta group knows. If it does not answer: what another voter knows.
+async fn overview(member: &Member, topology: &Topology) -> Option<News> {
     let asked = timeout(
         member.timing().of(OVERVIEW_TIMEOUT),
         member.base.meta_client.ask(PeerRequest::Overview),
     );
     if let Ok(PeerResponse::News(news)) = asked.await {
-        return *news;
+        return Some(*news);
     }
     let voters = topology.replicas(META_GROUP).filter(|group| !group.voters.contains(&member.id()));
     let other = voters.into_iter().flat_map(|group| &group.voters).find(|voter| {
@@ -60,9 +67,9 @@ async fn overview(member: &Member, topology: &Topology) -> News {
         && let Ok(PeerResponse::News(news)) =
             member.base.peers.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
     {
-        return *news;
+        return Some(*news);
     }
-    receiver::overview(&member.heartbeat)
+    None
 }
 
 struct Report<'n> {
