@@ -89,6 +89,7 @@ pub struct Place<'w> {
     pub peer: SocketAddr,
     pub client: SocketAddr,
     pub lost_after: Option<Duration>,
+    pub store_options: Options,
     pub running: Option<Running<'w>>,
 }
 
@@ -114,6 +115,7 @@ impl<'w> Place<'w> {
             peer: world.new_address(),
             client: world.new_address(),
             lost_after: None,
+            store_options: Options::tiny(),
             running: None,
         }
     }
@@ -123,7 +125,8 @@ impl<'w> Place<'w> {
     }
 
     pub fn open_store(&self) -> KvStore {
-        let options = Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
+        let options =
+            self.store_options.clone().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
         KvStore::open_with(DIRECTORY, options).unwrap()
     }
 

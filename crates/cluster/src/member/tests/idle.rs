@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth::{UnixMillis, WriteBatch};
+use aryavarth::{Options, UnixMillis, WriteBatch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding};
 
 use super::harness::{Place, await_stable};
@@ -12,6 +12,13 @@ use crate::status::Condition;
 
 /// So many that nodes trust their clocks.
 const SHARDS: u16 = 66;
+
+/// The states of all shards would not fit a tiny segment.
+fn place_for_many_shards(world: &World) -> Place<'_> {
+    let mut place = Place::new(world);
+    place.store_options = Options::tiny().segment_size(256 << 10);
+    place
+}
 
 /// Gives a node a key that expires in a day.
 fn add_deadline(place: &Place) {
@@ -25,7 +32,7 @@ fn add_deadline(place: &Place) {
 fn a_trusted_clock_needs_a_mark_only_for_a_transfer() {
     let world = World::new();
     let _entered = world.enter();
-    let mut place = Place::new(&world);
+    let mut place = place_for_many_shards(&world);
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
     place.start(Start::Found { shards, factor: ReplicationFactor::Three }).unwrap();
     let node = place.running();
@@ -60,7 +67,7 @@ fn a_trusted_clock_needs_a_mark_only_for_a_transfer() {
 fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     let world = World::new();
     let _entered = world.enter();
-    let [mut first, mut second, mut third] = [(); 3].map(|()| Place::new(&world));
+    let [mut first, mut second, mut third] = [(); 3].map(|()| place_for_many_shards(&world));
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
     first.start(Start::Found { shards, factor: ReplicationFactor::Three }).unwrap();
     second.join(&first);
