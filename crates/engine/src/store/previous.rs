@@ -50,11 +50,12 @@ pub fn displaceable<'g>(
     (keyspace, hash, key): Wanted<'_>,
 ) -> Option<(&'g Segment, Location)> {
     let segments = &*contents.segments;
+    // The check of an entry must find the corruption on which applying it could fail.
+    let may_fail_to_apply = || replicas.in_use() && contents.hides_keys.load(Ordering::Acquire);
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)
         && !contents.metering.is_on()
-        // The check of an entry must find the corruption on which applying it could fail.
-        && !(replicas.in_use() && contents.hides_keys.load(Ordering::Acquire));
+        && !may_fail_to_apply();
     is_allowed.then(|| blind::displaceable(segments, keyspace, (hash, key), guard))?
 }
 
