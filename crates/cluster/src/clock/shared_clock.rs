@@ -42,8 +42,6 @@ const PRECISE: Duration = Duration::from_millis(400);
 const PRECISE_WITHIN: Timeout = Timeout::from_secs(1);
 /// Drift in milliseconds that is not corrected.
 const DRIFT: u64 = 50;
-/// The greatest possible offset of a confirmed clock: less than half of an election timeout.
-const CONFIRMED_WITHIN: Timeout = Timeout::from_millis(200);
 /// How long a leader waits for the clocks of a majority before it uses those that it has.
 const TIMEOUT: Timeout = Timeout::from_secs(3);
 
@@ -94,12 +92,6 @@ impl Measured {
     /// Milliseconds by which the other clock is proven to be ahead; negative if it is behind.
     fn ahead(&self) -> i64 {
         0.clamp(self.least_ahead, self.least_ahead + self.round_trip.as_millis() as i64)
-    }
-
-    /// The greatest difference between the two clocks that the response permits.
-    fn greatest_offset(&self) -> Duration {
-        let most_ahead = self.least_ahead + self.round_trip.as_millis() as i64;
-        Duration::from_millis(self.least_ahead.unsigned_abs().max(most_ahead.unsigned_abs()))
     }
 }
 
@@ -161,16 +153,6 @@ impl SharedClock {
     /// Whether the time is known.
     pub fn is_set(&self) -> bool {
         self.clock().is_set()
-    }
-
-    /// Whether recent responses prove that this clock is close to all others that were measured.
-    pub fn is_confirmed(&self, members: &[NodeId]) -> bool {
-        let others = self.others();
-        let measured = others.values().filter_map(|seen| seen.measured);
-        let recent = measured.filter(|it| it.is_set && it.at.elapsed() < self.timing.of(STALE));
-        let offset = recent.map(|it| it.greatest_offset()).max();
-        self.is_set()
-            && offset.map_or(members.len() == 1, |it| it <= self.timing.of(CONFIRMED_WITHIN))
     }
 
     /// Whether the time is still unknown, a while after the start.

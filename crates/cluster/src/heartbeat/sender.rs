@@ -313,7 +313,5 @@ fn compare_clocks(service: &HeartbeatService, topology: Option<&Topology>) {
     let demand = if service.clocks.is_awaited() { Demand::Waiting } else { Demand::None };
     if service.shared_clock.compare(&members, demand) == Compared::Reset {
         service.clocks.retire_all();
-    } else if service.shared_clock.is_confirmed(&members) {
-        service.clocks.note_confirmed();
     }
 }

@@ -28,12 +28,8 @@
 //!
 //! Marks are kept only while there are keys that expire. The first such key may be shown as expired
 //! without a mark for up to [`INTERVAL`]; an election takes longer.
-//!
-//! With many shards, marks would be most of the work of an idle node. So a node then *trusts* its
-//! clock while the other nodes confirm it, and writes a mark only for a transfer. After a failure, the
-//! pause between two leases is longer than two confirmed clocks can differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,10 +62,6 @@ const FARTHEST: Duration = Duration::from_secs(15);
 const REMOVED_AT_ONCE: usize = 1000;
 /// Delay before a new leader tries again to set a mark.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// With at most this many shards, marks are cheap, and no clock is trusted.
-const FEW_SHARDS: usize = 64;
-/// How long a confirmation of the clock counts. Busy nodes answer too slowly for a new one.
-const TRUSTED_FOR: Duration = Duration::from_secs(60);
 
 /// The time marks of the shards on this node.
 #[derive(Debug)]
@@ -81,14 +73,13 @@ pub struct TimeMarks {
     setting: Mutex<()>,
     /// By shard, the latest mark proposed here. A mark never goes back, even if proposals overlap.
     proposed: Mutex<BTreeMap<ShardId, UnixMillis>>,
-    /// Shards that are about to be transferred, and since when. Their marks are not raised.
-    leaving: Mutex<BTreeMap<ShardId, UnixMillis>>,
+    /// Shards that are about to be transferred. Their marks are not raised.
+    leaving: Mutex<BTreeSet<ShardId>>,
     /// By shard, the current term and the mark at its beginning. Earlier leaders showed nothing
     /// later as expired.
     found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
-    /// Shards that this node may lead without having taken over, and since when.
-    unready: Mutex<BTreeMap<ShardId, UnixMillis>>,
-    trusted_until: Mutex<Option<Instant>>,
+    /// Shards that this node may lead without having taken over.
+    unready: Mutex<BTreeSet<ShardId>>,
 }
 
 /// A shard whose mark is not raised until this is dropped.
@@ -133,30 +124,7 @@ impl TimeMarks {
             leaving: Mutex::default(),
             found: Mutex::default(),
             unready: Mutex::default(),
-            trusted_until: Mutex::default(),
         }
-    }
-
-    /// The other nodes have [confirmed](crate::clock::shared_clock::SharedClock::is_confirmed)
-    /// the clock.
-    pub fn note_confirmed(&self) {
-        let _setting = self.setting();
-        let shards = self.shards.slots().map().map_or(0, |map| map.shards().count());
-        // They do not see that it was raised, by a mark or after a crash.
-        if shards > FEW_SHARDS && self.store.now() <= self.ahead(Duration::ZERO) {
-            *self.trusted_until.lock() = Some(Instant::now() + TRUSTED_FOR);
-        }
-    }
-
-    fn trusts_clock(&self) -> bool {
-        self.trusted_until.lock().is_some_and(|until| Instant::now() < until)
-    }
-
-    /// Stops a trusted clock where the oldest running transfer began. Returns how far it has got.
-    fn limit_trusted_clock(&self, _setting: &MutexGuard<'_, ()>) -> UnixMillis {
-        let ceiling = self.leaving().values().min().copied();
-        self.store.clock().set_ceiling(ceiling);
-        ceiling.unwrap_or_else(|| self.ahead(Duration::ZERO))
     }
 
     /// The mark at the beginning of a term; `mark` is the current one.
@@ -169,20 +137,15 @@ impl TimeMarks {
         *first
     }
 
-    fn leaving(&self) -> MutexGuard<'_, BTreeMap<ShardId, UnixMillis>> {
+    fn leaving(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
         self.leaving.lock()
     }
 
     /// Waits until the clock reaches the shard's mark, where the next leader's clock starts.
     /// Otherwise keys would expire early. This node answers meanwhile.
     pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
-        let begun = self.ahead(Duration::ZERO);
-        self.leaving().insert(shard, begun);
+        self.leaving().insert(shard);
         let leaving = Leaving { marks: self, shard };
-        if shard != META_GROUP && self.trusts_clock() && self.store.may_expire() {
-            self.limit_trusted_clock(&self.setting());
-            self.set(vec![(shard, begun.max(self.store.now()))]).await;
-        }
         let deadline = Instant::now() + self.timing.of(LEAD);
         let is_due = || self.ahead(Duration::ZERO) >= self.mark_or_none(shard);
         while self.shards.of(shard).is_ready() && !is_due() && Instant::now() < deadline {
@@ -224,13 +187,13 @@ impl TimeMarks {
 
     /// Takes over, or returns what to do first.
     fn try_to_take_over(&self, shard: ShardId, term: u64) -> Result<TakeOver, NodeError> {
-        let setting = self.setting();
+        let _setting = self.setting();
         let local = self.shards.of(shard);
         if shard == META_GROUP {
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
-        let elected = self.note_unready(shard);
+        self.unready.lock().insert(shard);
         if !self.store.clock().is_set() {
             return Ok(TakeOver::Later);
         }
@@ -248,14 +211,6 @@ impl TimeMarks {
         }
         if !self.store.may_expire() {
             self.store.clock().raise(found);
-            local.note_ready(term);
-            return Ok(TakeOver::Done);
-        }
-        if self.trusts_clock() {
-            // The last leader may have written no mark. A trusted clock is never raised.
-            if self.limit_trusted_clock(&setting) < found.max(elected) {
-                return Ok(TakeOver::Later);
-            }
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
@@ -344,11 +299,10 @@ impl TimeMarks {
     /// Takes over all led shards again, because the clock was wrong.
     pub fn retire_all(&self) {
         let _setting = self.setting();
-        *self.trusted_until.lock() = None;
         self.store.clock().set_ceiling(None);
         for (shard, _) in self.ready_marks() {
             self.shards.of(shard).retire();
-            self.note_unready(shard);
+            self.unready.lock().insert(shard);
         }
     }
 
@@ -362,15 +316,11 @@ impl TimeMarks {
             self.store.clock().set_ceiling(None);
             return self.take_over_again().await;
         }
-        if self.trusts_clock() {
-            self.limit_trusted_clock(&self.setting());
-            return self.take_over_again().await;
-        }
         let now = self.store.now();
         let (least, next) =
             (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
         let leaving = self.leaving().clone();
-        let led = self.shards.led().filter(|shard| !leaving.contains_key(shard));
+        let led = self.shards.led().filter(|shard| !leaving.contains(shard));
         let led = led.filter(|shard| self.mark_or_none(*shard) < least);
         self.set(led.map(|shard| (shard, next)).collect()).await;
         {
@@ -399,26 +349,19 @@ impl TimeMarks {
         let has_no_lease = local.lease().is_none();
         if has_no_lease {
             local.retire();
-            self.note_unready(shard);
+            self.unready.lock().insert(shard);
         }
         has_no_lease
     }
 
-    /// Returns since when this node has had to take over the shard.
-    fn note_unready(&self, shard: ShardId) -> UnixMillis {
-        let now = self.ahead(Duration::ZERO);
-        // The clock may have been set back since.
-        now.min(*self.unready.lock().entry(shard).or_insert(now))
-    }
-
     /// The shards that this node leads without having taken over, with a lease or not.
-    fn unready_shards(&self) -> Vec<ShardId> {
+    fn unready_shards(&self) -> BTreeSet<ShardId> {
         let mut unready = self.unready.lock();
-        unready.retain(|shard, _| {
+        unready.retain(|shard| {
             let local = self.shards.of(*shard);
             !local.is_ready() && local.group().is_some_and(|group| group.is_leader())
         });
-        unready.keys().copied().collect()
+        unready.clone()
     }
 
     /// Takes over shards that are still led here but were not answered for. Returns those that

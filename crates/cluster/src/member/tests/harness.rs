@@ -89,7 +89,6 @@ pub struct Place<'w> {
     pub peer: SocketAddr,
     pub client: SocketAddr,
     pub lost_after: Option<Duration>,
-    pub store_options: Options,
     pub running: Option<Running<'w>>,
 }
 
@@ -115,7 +114,6 @@ impl<'w> Place<'w> {
             peer: world.new_address(),
             client: world.new_address(),
             lost_after: None,
-            store_options: Options::tiny(),
             running: None,
         }
     }
@@ -125,8 +123,7 @@ impl<'w> Place<'w> {
     }
 
     pub fn open_store(&self) -> KvStore {
-        let options =
-            self.store_options.clone().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
+        let options = Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
         KvStore::open_with(DIRECTORY, options).unwrap()
     }
 
