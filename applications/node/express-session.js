@@ -1,5 +1,4 @@
 // Express: sessions of visitors, kept by connect-redis.
-// Not in a cluster: DBSIZE, SCAN and FLUSHDB work on one node
 const express = require('express');
 const session = require('express-session');
 const { RedisStore } = require('connect-redis');

@@ -1,5 +1,4 @@
 // node-redis: commands, scripts, transactions and messages with RESP2 and RESP3.
-// Not in a cluster: DBSIZE, SCAN and FLUSHDB work on one node
 const { createClient, defineScript } = require('redis');
 const { assert, url, waitFor, run } = require('./app');
 

@@ -1,6 +1,5 @@
 <?php
 // phpredis: data types, transactions, scans, and PHP's sessions with locks.
-// Not in a cluster: DBSIZE, SCAN and FLUSHDB work on one node
 function same($got, $want, $what) {
     if ($got !== $want) { echo "assert $what: ", var_export($got, true), "\n"; exit(1); }
 }

@@ -1,5 +1,4 @@
 """Celery runs 1,000 jobs with retries and delays: see harness/jobs.py."""
-# Not in a cluster that loses nodes: to run the jobs of a lost worker again, Kombu needs WATCH, which nodes do not forward
 # Jobs that a killed server may cost: 3, one removed from the queue without an answer, and two that the worker was running
 
 import select

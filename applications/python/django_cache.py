@@ -1,5 +1,4 @@
 """Django: django-redis and Django's own backend as caches."""
-# Not in a cluster: DBSIZE, SCAN and FLUSHDB work on one node
 
 import django
 from app import URL, same, wait_for

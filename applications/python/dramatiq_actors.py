@@ -1,5 +1,4 @@
 """Dramatiq: results, groups, pipelines, retries, delays and rate limits."""
-# Not in a cluster: nodes do not forward WATCH
 
 import dramatiq
 import redis

@@ -1,5 +1,4 @@
 """Flask-Session and cachelib: sessions of visitors, and a cache."""
-# Not in a cluster: DBSIZE, SCAN and FLUSHDB work on one node
 
 import redis
 from app import HOST, PORT, URL, same, wait_for

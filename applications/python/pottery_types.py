@@ -1,5 +1,4 @@
 """Pottery: Python's collections, locks and filters on the server."""
-# Not in a cluster: nodes do not forward WATCH
 
 from app import URL, same
 from pottery import (

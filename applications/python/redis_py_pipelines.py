@@ -1,5 +1,4 @@
 """redis-py: pipelines, transactions and WATCH."""
-# Not in a cluster: nodes do not forward WATCH
 
 import threading
 
