@@ -153,6 +153,9 @@ impl Evidence<'_> {
         problems.extend(self.slow_disks());
         problems.extend(self.want_of_nodes(&copies));
         problems.extend(risks(&copies));
+        if problems.is_empty() {
+            problems.extend(self.elections());
+        }
         let state = match (outages.is_empty(), problems.is_empty()) {
             (false, _) => Condition::Down,
             (true, false) => Condition::AtRisk,
@@ -163,6 +166,16 @@ impl Evidence<'_> {
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         let behind = nodes_behind(&copies);
         Summary { state, moves, problems, outages, behind }
+    }
+
+    /// Only a leader knows whether its followers could take over, so a group without one is a risk.
+    fn elections(&self) -> Option<Problem> {
+        let groups = self.topology.groups().map(|(shard, _)| shard);
+        let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
+        (!electing.is_empty()).then(|| Problem {
+            what: format!("{} electing a leader", all(&electing)),
+            action: None,
+        })
     }
 
     fn outage(&self, shard: ShardId, copies: &Copies) -> Option<ShardOutage> {

@@ -179,8 +179,9 @@ fn a_slow_disk_is_reported() {
 #[test]
 fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
     let mut seen = three();
+    seen.heartbeats.get_mut(&NodeId(1)).unwrap().led.retain(|led| led.shard != META_GROUP.0);
     seen.leaderless.insert(META_GROUP, Duration::from_secs(1));
-    assert_eq!(seen.summary().state, Condition::Ok);
+    assert_eq!(seen.summary().state, Condition::AtRisk);
     seen.leaderless.insert(META_GROUP, Duration::from_secs(3));
     let summary = seen.summary();
     assert_eq!(
