@@ -42,6 +42,10 @@ impl FlippedBit {
         let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);
         let mut bytes = file.read_copy(*offset, length as usize).ok()?;
         let (header, position) = correct(&mut bytes, salt, *offset)?;
+        // Several bits may look like one. No peer could confirm a dictionary, and many values need it.
+        if header.kind() == Kind::Dictionary {
+            return None;
+        }
         let has_key = header.kind().gives_value() || header.kind() == Kind::Remove;
         Some(FlippedBit {
             disk,
