@@ -67,8 +67,9 @@ impl EntryLog for EngineLog {
 
     fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let applied = self.log.apply(up_to);
-        let was_stuck = self.is_stuck.swap(applied.is_err(), Ordering::Relaxed);
-        if applied.is_err() && !was_stuck && self.hides_keys() {
+        let is_stuck = applied.is_err() && self.hides_keys();
+        let was_stuck = self.is_stuck.swap(is_stuck, Ordering::Relaxed);
+        if is_stuck && !was_stuck {
             self.store.raise_alarm();
         }
         applied?;
