@@ -12,7 +12,6 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::{Definition, command_error};
 use aryavarth_resp::Args;
 use aryavarth_settings::LiveConfig;
-use aryavarth_topology::reserved::INDEX_LIBRARY;
 use aryavarth_values::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
 
 pub(crate) use self::store::{CatalogLock, CatalogStore};
@@ -77,10 +76,6 @@ impl Catalog {
         if_exists: IfExists,
     ) -> CommandResult {
         match entry {
-            // In an RDB file, it could have the name of an index's library, and Redis would not load that.
-            Entry::Library(code) if code.starts_with(INDEX_LIBRARY.as_bytes()) => {
-                Err(CommandError::text("ERR the definition of an index is malformed"))
-            }
             Entry::Library(code) => self.libraries.add(config, code, if_exists),
             Entry::Index(index) => {
                 let mut definition = Definition::of_entry(index).map_err(command_error)?;

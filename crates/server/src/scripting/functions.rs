@@ -10,6 +10,7 @@ use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, 
 use aryavarth_os::process::thread_cpu_time;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
+use aryavarth_topology::reserved::INDEX_LIBRARY;
 use aryavarth_values::catalog::{Entry, IfExists};
 
 use super::with_interpreter;
@@ -66,6 +67,10 @@ impl Libraries {
     pub fn add(&mut self, config: &LiveConfig, code: &[u8], if_exists: IfExists) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
+        // An RDB file would have two libraries of one name, and Redis would not load it.
+        if format!("#!lua name={name}").starts_with(INDEX_LIBRARY) {
+            return Err(CommandError::text("ERR the definition of an index is malformed"));
+        }
         let old = self.loaded.remove(&name);
         if old.is_some() && if_exists == IfExists::Refuse {
             return Err(CommandError::because(format!("Library '{name}' already exists")));
