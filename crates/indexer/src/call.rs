@@ -120,9 +120,9 @@ pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
         IndexerError::Store(error) => error.into(),
         error @ (IndexerError::Building { .. }
         | IndexerError::TooLarge { .. }
-        | IndexerError::Search(SearchError::Limit { .. } | SearchError::Host(_))) => {
-            CommandError::Limit(error.to_string().into())
-        }
+        | IndexerError::Search(
+            SearchError::Limit { .. } | SearchError::Timeout | SearchError::Host(_),
+        )) => CommandError::Limit(error.to_string().into()),
         IndexerError::Search(error) => CommandError::new(error.to_string()),
     }
 }

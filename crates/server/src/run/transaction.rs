@@ -235,7 +235,8 @@ fn run_each(
             permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
             cx.run_part(entry, args, reply)
         });
-        may_have_changed_users |= spec.flags.contains(Flags::ADMIN);
+        may_have_changed_users |=
+            spec.flags.contains(Flags::ADMIN) && spec.full_name.starts_with("acl|");
         let Err(error) = result else { continue };
         if is_ended_by(&error, transaction, cx.session) {
             return Err(error);

@@ -130,14 +130,11 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     let words = "x ".repeat(1000) + "z";
     let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
 
-    // With 200 ms of its own, the short search would succeed.
-    let short = vec!["FT.SEARCH", "i", "x z", "SLOP", "0", "TIMEOUT", "0"];
-    let transaction = [vec!["MULTI"], endless.clone(), short, vec!["EXEC"]];
+    // Redis would return a partial result, so the timeout undoes the transaction.
+    let transaction = [vec!["MULTI"], vec!["SET", "before", "1"], endless.clone(), vec!["EXEC"]];
     client.send_all(&transaction).unwrap();
-    let executed = transaction.iter().map(|_| client.reply().unwrap()).last().unwrap();
-    let Reply::Array(replies) = executed else { panic!("{executed:?}") };
-    assert_error(&replies[0], "Timeout");
-    assert_error(&replies[1], "Timeout");
+    assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
+    assert_eq!(ask(client, "EXISTS before"), ask(client, "EXISTS never-written"));
 
     let errors = ask(client, "INFO errorstats");
     let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();
