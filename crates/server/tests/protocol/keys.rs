@@ -94,11 +94,9 @@ fn keys_of_several_batches_go_too() {
         assert_eq!(client.0.call(&[b"SET", key.as_bytes(), b"x"]), simple("OK"));
     }
     let answers = client.0.exchange(b"MULTI\r\nFLUSHALL\r\nSET a 1\r\nEXEC\r\n", 4);
-    let Reply::Array(executed) = &answers[3] else { panic!("{answers:?}") };
-    let [Reply::Error(refusal), set] = &executed[..] else { panic!("{answers:?}") };
-    assert!(refusal.starts_with("ERR there are more keys"), "{refusal}");
-    assert_eq!(*set, simple("OK"));
-    assert_eq!(client.call("DBSIZE"), Reply::Integer(1901));
+    let Reply::Error(refusal) = &answers[3] else { panic!("{answers:?}") };
+    assert!(refusal.starts_with("EXECABORT") && refusal.contains("more keys"), "{refusal}");
+    assert_eq!(client.call("DBSIZE"), Reply::Integer(1900));
     assert_eq!(client.call("FLUSHALL"), simple("OK"));
     assert_eq!(client.call("DBSIZE"), Reply::Integer(0));
 }
