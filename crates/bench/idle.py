@@ -42,7 +42,8 @@ def measure(options):
         workspace = stack.enter_context(Workspace(tools.Tools(), options.dir, 1, options.seconds))
         cluster = stack.enter_context(clusters.Sharded(workspace, program=options.program))
         keys = key_of_each_shard()
-        ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100, "EX", "86400") for key in keys for n in range(4)])
+        deadline = ("EX", "86400") if options.deadlines else ()
+        ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100, *deadline) for key in keys for n in range(4)])
         for node in cluster.nodes:
             with Connection(node.client) as client:
                 client.ask("CONFIG", "SET", "shard-split-size", "100")
@@ -59,6 +60,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="an optimised aryavarth-server")
     parser.add_argument("--seconds", type=float, default=20, help="length of the idle time (20)")
+    parser.add_argument("--deadlines", action="store_true", help="the keys expire, so leaders write time marks")
     parser.add_argument("--dir", default=tools.TARGET / "bench", help="for the data (target/bench)")
     exit_on_signals()
     try:
