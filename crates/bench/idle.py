@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Splits a cluster into 1024 shards. Measures the CPU time of its idle nodes, and the time after a kill until all shards are readable."""
+"""Splits a cluster into 1024 shards. Measures the CPU time of its idle nodes, and the time after a kill until all shards are
+readable: first without, then with keys that have deadlines."""
 
 import argparse
 import binascii
 import itertools
+import os
 import sys
 import time
 from contextlib import ExitStack
@@ -37,30 +39,68 @@ def ask_leaders(cluster, commands):
     cluster.wait("all shards answer", ask_all)
 
 
+def await_rest(cluster):
+    """Waits until all shards are in place and no leader changes. Prints the progress."""
+    began, leads = time.monotonic(), None
+
+    def is_at_rest():
+        nonlocal leads
+        time.sleep(3)
+        status = cluster.status()
+        before, leads = leads, [node["leads"] for node in status["nodes"]]
+        print(f"  {time.monotonic() - began:.0f} s: {len(status['shards']) - 1} shards, the nodes lead {leads}", file=sys.stderr)
+        return leads == before and min(leads) > SHARDS // 4 and cluster.is_stable()
+
+    cluster.wait("the cluster is at rest", is_at_rest, 600)
+
+
+def fill(cluster, keys, *deadline):
+    ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100, *deadline) for key in keys for n in range(4)])
+
+
+def begin_splits(cluster):
+    for node in cluster.nodes:
+        with Connection(node.client) as client:
+            client.ask("CONFIG", "SET", "shard-split-size", "100")
+    # The number that `is_stable` expects.
+    cluster.shards = SHARDS
+
+
+def rest_and_kill(cluster, keys, seconds, case):
+    """Returns the killed node, which is no longer among `cluster.nodes`."""
+
+    def report(figure):
+        print(f"{case}: {figure} (load average {os.getloadavg()[0]:.1f})", flush=True)
+
+    await_rest(cluster)
+    report(f"CPU of the busiest idle node: {replication.idle_percent(cluster, seconds):.1f} %")
+    node, killed = cluster.nodes.pop(), time.monotonic()
+    cluster.workspace.kill(node.process)
+    ask_leaders(cluster, [("GET", key) for key in keys])
+    report(f"all shards readable after a kill: {time.monotonic() - killed:.2f} s")
+    return node
+
+
 def measure(options):
     with ExitStack() as stack:
         workspace = stack.enter_context(Workspace(tools.Tools(), options.dir, 1, options.seconds))
         cluster = stack.enter_context(clusters.Sharded(workspace, program=options.program))
         keys = key_of_each_shard()
-        deadline = ("EX", "86400") if options.deadlines else ()
-        ask_leaders(cluster, [("SET", f"{{{key}}}{n}", "x" * 100, *deadline) for key in keys for n in range(4)])
-        for node in cluster.nodes:
-            with Connection(node.client) as client:
-                client.ask("CONFIG", "SET", "shard-split-size", "100")
-        cluster.wait("all shards exist", lambda: time.sleep(2) or len(cluster.status()["shards"]) > SHARDS, 600)
-        cluster.wait("the cluster is at rest", lambda: time.sleep(2) or cluster.is_stable())
-        print(f"CPU of the busiest idle node: {replication.idle_percent(cluster, options.seconds):.1f} %", flush=True)
-        killed = time.monotonic()
-        workspace.kill(cluster.nodes.pop().process)
-        ask_leaders(cluster, [("GET", key) for key in keys])
-        print(f"all shards readable after a kill: {time.monotonic() - killed:.2f} s")
+        fill(cluster, keys)
+        begin_splits(cluster)
+        killed = rest_and_kill(cluster, keys, options.seconds, "without deadlines")
+        cluster.nodes.append(killed)
+        cluster.start(killed)
+        await_rest(cluster)
+        # With deadlines, leaders write time marks.
+        fill(cluster, keys, "EX", "86400")
+        rest_and_kill(cluster, keys, options.seconds, "with deadlines")
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="an optimised aryavarth-server")
     parser.add_argument("--seconds", type=float, default=20, help="length of the idle time (20)")
-    parser.add_argument("--deadlines", action="store_true", help="the keys expire, so leaders write time marks")
     parser.add_argument("--dir", default=tools.TARGET / "bench", help="for the data (target/bench)")
     exit_on_signals()
     try:
