@@ -243,7 +243,14 @@ impl Part<'_> {
                 shown => shown.map(drop),
             };
         }
-        if self.segment.role == Role::Survivors {
+        // After a snapshot nearly all old records are dead, and a read for each would take minutes.
+        let may_be_original = |location| {
+            let segment = self.contents.segment(location, self.guard);
+            Ok::<_, ()>(segment.role == Role::Survivors || segment.born <= record.sequence)
+        };
+        if self.segment.role == Role::Survivors
+            && keyspace.index.find(self.guard, hash, record.key, may_be_original) != Ok(None)
+        {
             // If the index has the original of this copy, compaction is about to update it, or has
             // moved the record again. Errors are ignored, because they are reported at the other
             // place.
