@@ -42,7 +42,8 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_health()
 }
 
-/// Flips a bit wherever the segments of a node have these bytes.
+/// Flips a bit in one record with these bytes, so one repair ends the corruption. The change stream may
+/// have them too, and a leader that meets unrepaired corruption steps down.
 fn flip(node: &Server, bytes: &[u8]) -> Result {
     for entry in fs::read_dir(node.dir.join("segments"))? {
         let path = entry?.path();
@@ -51,9 +52,9 @@ fn flip(node: &Server, bytes: &[u8]) -> Result {
         }
         let file = File::options().write(true).open(&path)?;
         let contents = fs::read(&path)?;
-        for (offset, _) in (0..).zip(contents.windows(bytes.len())).filter(|it| it.1 == bytes) {
-            file.write_all_at(&[bytes[0] ^ 1], offset)?;
+        if let Some(offset) = contents.windows(bytes.len()).position(|window| window == bytes) {
+            return Ok(file.write_all_at(&[bytes[0] ^ 1], offset as u64)?);
         }
     }
-    Ok(())
+    fault("no segment has the field")
 }
