@@ -131,43 +131,43 @@ fn applying_before_the_commit_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
-    find(Planted::TruncationForgotten, 37);
+    find(Planted::TruncationForgotten, 2);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock, 165);
+    find(Planted::LeaseOnStoppingClock, 163);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
-    find(Planted::ReadBeforeReady, 6);
+    find(Planted::ReadBeforeReady, 3);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay, 1);
+    find(Planted::StaleOverlay, 7);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 1);
+    find(Planted::SnapshotWithoutTail, 5);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
-    find(Planted::PurgeTooEarly, 1);
+    find(Planted::PurgeTooEarly, 2);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_node_that_goes_by_its_own_clock_is_found() {
-    find(Planted::ClockNotCompared, 0);
+    find(Planted::ClockNotCompared, 6);
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn dropping_a_copy_while_another_is_missing_is_found() {
-    let (_, violation) = find(Planted::CopiesNotCounted, 2);
+    let (_, violation) = find(Planted::CopiesNotCounted, 42);
     assert!(violation.contains("copy"), "{violation}");
 }
 
@@ -254,7 +254,7 @@ fn dropping_a_copy_while_another_is_missing_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
-    let (_, violation) = find(Planted::LaterKeysNotWatched, 1);
+    let (_, violation) = find(Planted::LaterKeysNotWatched, 3);
     assert!(violation.contains("not strictly serializable"), "{violation}");
 }
 
