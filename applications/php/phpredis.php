@@ -1,5 +1,6 @@
 <?php
 // phpredis: data types, transactions, scans, and PHP's sessions with locks.
+// Not in a cluster: it uses keys of several slots together
 function same($got, $want, $what) {
     if ($got !== $want) { echo "assert $what: ", var_export($got, true), "\n"; exit(1); }
 }

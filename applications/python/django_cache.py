@@ -1,4 +1,5 @@
 """Django: django-redis and Django's own backend as caches."""
+# Not in a cluster: it uses keys of several slots together
 
 import django
 from app import URL, same, wait_for

@@ -1,4 +1,5 @@
 """Dramatiq: results, groups, pipelines, retries, delays and rate limits."""
+# Not in a cluster: it uses keys of several slots together
 
 import dramatiq
 import redis
