@@ -42,8 +42,8 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_health()
 }
 
-/// Flips a bit in one record with these bytes, so one repair ends the corruption. The change stream may
-/// have them too, and a leader that meets unrepaired corruption steps down.
+/// Flips a bit in the first record that contains these bytes. The event awaits only one repair.
+/// A second corrupt record, such as one of the change stream, could make the leader step down.
 fn flip(node: &Server, bytes: &[u8]) -> Result {
     for entry in fs::read_dir(node.dir.join("segments"))? {
         let path = entry?.path();
