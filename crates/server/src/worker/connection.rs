@@ -221,8 +221,7 @@ impl Connection {
         let mut input = std::mem::take(&mut self.input);
         let room = if self.is_unknown() { UNKNOWN_READ } else { missing.clamp(READ, LARGE_READ) };
         if input.capacity() - have < room {
-            // Doubling it would take too much memory for a large request.
-            let more = if self.is_unknown() { room } else { room.max(have / 4) };
+            let more = if self.is_unknown() { room } else { room.max(growth(have, missing)) };
             input.reserve_exact(more);
         }
         input.resize(have + room, 0);
@@ -462,5 +461,30 @@ impl Connection {
             && self.session.tunnel().is_none()
             && self.output.pending() == 0
             && self.socket.holds_back() != Some(true)
+    }
+}
+
+/// Bytes by which a full input buffer grows. It has `have` bytes, and its last argument lacks `missing`.
+///
+/// Doubling would take too much memory for a large request. The last step ends with the argument, so the
+/// sizes of packets do not decide whether a long one fits into the memory of clients.
+fn growth(have: usize, missing: usize) -> usize {
+    if (have / 8..have / 2).contains(&missing) { missing + READ } else { have / 4 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_argument_takes_the_same_memory_however_it_arrives() {
+        const LENGTH: usize = 200 << 20;
+        for first in (READ..LARGE_READ).step_by(1000) {
+            let mut capacity = first;
+            while capacity < LENGTH {
+                capacity += growth(capacity, LENGTH - capacity);
+            }
+            assert_eq!(capacity, LENGTH + READ, "after a first read of {first} bytes");
+        }
     }
 }
