@@ -75,3 +75,31 @@ fn removal_notice(
 pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
     topology.corruption(node).is_none() && keeps_place(topology, node)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::knowledge::redundancy::tests::{REMOVED, known, report};
+
+    fn notice(caught_up: &[u64], keys: u64) -> Option<String> {
+        let heartbeat = Heartbeat { keys, ..Heartbeat::default() };
+        removal_notice(&known(&report(caught_up)), NodeId(1), REMOVED, &heartbeat)
+    }
+
+    #[test]
+    fn a_removed_node_keeps_its_keys_while_a_copy_is_missing() {
+        assert!(notice(&[1, 2, 3], 9).unwrap().contains("empty the directory"));
+        assert!(notice(&[1, 2], 9).unwrap().contains("keep its directory"));
+        assert_eq!(notice(&[1], 9), None);
+        assert!(notice(&[1], 0).unwrap().contains("empty the directory"));
+    }
+
+    #[test]
+    fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
+        let (known, heartbeat) = (known(&report(&[1, 2, 3])), Heartbeat::default());
+        let (voter, member, newcomer) = (NodeId(1), NodeId(2), NodeId(5));
+        assert_eq!(removal_notice(&known, voter, member, &heartbeat), None);
+        assert_eq!(removal_notice(&known, voter, newcomer, &heartbeat), None);
+        assert_eq!(removal_notice(&known, member, REMOVED, &heartbeat), None);
+    }
+}

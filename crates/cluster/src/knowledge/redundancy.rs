@@ -23,9 +23,11 @@ impl Known {
     /// The voters whose copy is corrupt, does not answer its leader, or has a part of a snapshot.
     pub(crate) fn broken_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.of(FAILURE_TIMEOUT);
+        // The silence of a dead voter begins again with each new leader, so it proves too little.
         let follows = |node: &u64| {
             led.caught_up.contains(node)
                 || led.silence_ms.get(node).is_some_and(is_recent)
+                    && led.has_acknowledged(*node)
                     && !led.snapshots.contains_key(node)
         };
         let voters = led.voters.iter().copied().map(NodeId);
@@ -71,4 +73,77 @@ pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
         "node {node} has the only replica of shard {shard}, so it cannot be rebuilt: restore a backup, or save \
          what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)"
     )
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::Arc;
+
+    use aryavarth_topology::{
+        Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount,
+    };
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::messages::Heartbeat;
+
+    pub(crate) const REMOVED: NodeId = NodeId(4);
+    const LAST: u64 = 1_000;
+
+    fn new_node(id: u64) -> NewNode {
+        let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
+        let (client, peer) = (address(6379), address(16379));
+        NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
+    }
+
+    /// The report of a new leader, to which only these of three voters have answered.
+    pub(crate) fn report(caught_up: &[u64]) -> LeaderReport {
+        let lag = |node: u64| (node, if caught_up.contains(&node) { 0 } else { LAST + 1 });
+        LeaderReport {
+            voters: [1, 2, 3].into(),
+            caught_up: caught_up.iter().copied().collect(),
+            last: Some(LAST),
+            lag: [lag(2), lag(3)].into(),
+            silence_ms: [(2, 750), (3, 750)].into(),
+            ..LeaderReport::default()
+        }
+    }
+
+    /// Three nodes count as reachable. Node 1 has founded both groups, and reports this on each.
+    pub(crate) fn known(led: &LeaderReport) -> Known {
+        let (shards, factor) = (ShardCount::new(1).unwrap(), ReplicationFactor::Three);
+        let mut topology = Topology::found(ClusterId(7), shards, factor, new_node(1));
+        for id in 2..=REMOVED.0 {
+            topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        }
+        topology.apply(&Change::RemoveNode { node: REMOVED }).unwrap();
+        let mut known = Known {
+            topology: Some(Arc::new(topology)),
+            node_reachability: (1..=3).map(|id| (NodeId(id), Reachability::Reachable)).collect(),
+            ..Known::default()
+        };
+        let led = (0..=1).map(|shard| LeaderReport { shard, ..led.clone() }).collect();
+        let heartbeat = Heartbeat { led, ..Heartbeat::default() };
+        known.last_seen.take(NodeId(1), heartbeat, Instant::now(), Duration::ZERO);
+        known
+    }
+
+    fn working(led: &LeaderReport) -> usize {
+        let known = known(led);
+        known.working_copies(known.topology.as_deref().unwrap(), led)
+    }
+
+    #[test]
+    fn a_copy_works_only_once_it_has_answered_the_current_leader() {
+        assert_eq!(working(&report(&[1, 2, 3])), 3);
+        assert_eq!(working(&report(&[1, 2])), 2);
+    }
+
+    #[test]
+    fn a_copy_that_is_behind_works_unless_it_is_silent_or_gets_a_snapshot() {
+        let behind = || LeaderReport { lag: [(3, LAST)].into(), ..report(&[1, 2]) };
+        assert_eq!(working(&behind()), 3);
+        assert_eq!(working(&LeaderReport { silence_ms: [(3, 60_000)].into(), ..behind() }), 2);
+        assert_eq!(working(&LeaderReport { snapshots: [(3, 1)].into(), ..behind() }), 2);
+    }
 }

@@ -320,7 +320,8 @@ pub struct LeaderReport {
     pub usage: Option<Usage>,
     /// By member: entries that it lacks.
     pub lag: BTreeMap<u64, u64>,
-    /// By member: milliseconds since it last answered. A member that never answered is absent.
+    /// By member: milliseconds since it last answered. A member that never answered is absent at
+    /// first, and then counts from the election or from its addition.
     pub silence_ms: BTreeMap<u64, u64>,
     /// By member that is too far behind to replace another one: its delay in milliseconds.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -332,6 +333,12 @@ pub struct LeaderReport {
 }
 
 impl LeaderReport {
+    /// Whether a follower has acknowledged any entry to this leader. Until then, it lacks all
+    /// entries from 0 to `last`.
+    pub(crate) fn has_acknowledged(&self, node: u64) -> bool {
+        self.lag.get(&node).zip(self.last).is_some_and(|(lag, last)| *lag <= last)
+    }
+
     /// As the reconciler needs it.
     pub fn observation(&self, leader: NodeId) -> ShardObservation {
         let nodes = |ids: &BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
