@@ -86,7 +86,8 @@ fn bound(bug: Planted) -> u64 {
         // Followers are slow only in every fourth seed.
         Planted::BacklogNotReported => 64,
         Planted::TruncationForgotten => 450,
-        Planted::LeaseOnStoppingClock => 600,
+        // Seeds rarely have its scenario, so `golden/leases.rs` plays it.
+        Planted::LeaseOnStoppingClock => 0,
     }
 }
 
@@ -132,12 +133,6 @@ fn applying_before_the_commit_is_found() {
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
     find(Planted::TruncationForgotten, 2);
-}
-
-#[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
-fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock, 163);
 }
 
 #[test]

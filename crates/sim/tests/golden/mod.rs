@@ -56,6 +56,7 @@
 mod catching_up;
 mod copies;
 mod lasting_faults;
+mod leases;
 mod node_logs;
 mod recovery;
 mod script;
