@@ -329,6 +329,7 @@ mod tests {
         assert_eq!(found[0].content, CorruptContent::Key(b"key 30".to_vec()));
         assert!(store.get("key 30").unwrap_err().is_corruption());
         assert!(store.get("key 31").is_ok());
+        assert!(!store.hides_keys());
         store.set("key 30", "again").unwrap();
         assert_eq!(scrub(&store)[0].content, CorruptContent::Unused);
         assert!(store.get("key 30").is_ok());
@@ -391,6 +392,9 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].content, CorruptContent::UnknownKey);
         assert!(store.get("second").unwrap_err().is_corruption());
+        assert!(store.hides_keys());
+        // The record may be that of another key, so a write must not replace it.
+        assert!(store.set("second", "again").unwrap_err().is_corruption());
         assert!(store.get("third").is_ok());
     }
 }
