@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with another one are refused, so raising it prevents
 /// rolling upgrades. New features use a cluster version instead.
-pub const PROTOCOL: u32 = 6;
+pub const PROTOCOL: u32 = 7;
 
 /// The cluster of a process that is not a node yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
