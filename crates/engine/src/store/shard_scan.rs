@@ -235,6 +235,8 @@ impl Part<'_> {
         let Some(keyspace) = self.contents.keyspaces.get(record.keyspace, self.guard) else {
             return Ok(());
         };
+        // Before the search: compaction advances `applied` after it has updated the index.
+        let is_new_copy = self.segment.role == Role::Survivors && offset >= self.segment.applied();
         if keyspace.index.contains(self.guard, hash, record.key, location) {
             let mut show = |record: &Record<'_>| show(EntryRef::of(record));
             return match self.contents.with_value(self.guard, record, &mut show) {
@@ -244,16 +246,9 @@ impl Part<'_> {
             };
         }
         // After a snapshot nearly all old records are dead, and a read for each would take minutes.
-        let may_be_original = |location| {
-            let segment = self.contents.segment(location, self.guard);
-            Ok::<_, ()>(segment.role == Role::Survivors || segment.born <= record.sequence)
-        };
-        if self.segment.role == Role::Survivors
-            && keyspace.index.find(self.guard, hash, record.key, may_be_original) != Ok(None)
-        {
-            // If the index has the original of this copy, compaction is about to update it, or has
-            // moved the record again. Errors are ignored, because they are reported at the other
-            // place.
+        if is_new_copy {
+            // If the index has the original of this copy, compaction is about to update it. Errors
+            // are ignored, because they are reported at the other place.
             let _ = self.contents.read(keyspace, record.key, |current| {
                 if current.sequence == record.sequence {
                     show(EntryRef::of(current));
@@ -353,6 +348,36 @@ mod tests {
         store.compact().unwrap();
         let older = scan(&store, 1, Sequence(before.0 + 1), || ());
         assert_eq!(older, keys("old", 5..20).collect());
+    }
+
+    #[test]
+    fn a_dead_copy_costs_no_read_of_the_record_that_replaced_it() {
+        let disk = SimDisk::new();
+        let store = open(&disk);
+        let write_copies = || {
+            for key in keys("key", 0..100) {
+                (0..2).for_each(|_| store.set(&key, [b'x'; 200]).unwrap());
+            }
+            store.compact().unwrap();
+        };
+        write_copies();
+        let before = store.write_unsynced(&WriteBatch::new()).unwrap().next();
+        for segment in store.contents().segments.all() {
+            if segment.role == Role::Survivors {
+                segment.pause_compaction(None);
+            }
+        }
+        write_copies();
+        let bytes_read = |wanted: fn(&[u8]) -> bool| {
+            let mut scan = store.begin_shard_scan(ShardId(1)..=ShardId(1), before).unwrap();
+            let (start, mut shown) = (disk.bytes_read(), 0);
+            while store.scan_shard(&mut scan, 1 << 20, wanted, |_| shown += 1).unwrap()
+                == ScanStatus::InProgress
+            {}
+            assert_eq!(shown, 0);
+            disk.bytes_read() - start
+        };
+        assert_eq!(bytes_read(|_| true), bytes_read(|_| false));
     }
 
     #[test]
