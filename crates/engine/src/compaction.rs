@@ -17,7 +17,7 @@
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
-//! - No entry of the segment is displaced during its rewrite (see `keyspaces::blind`).
+//! - No entry is displaced in the stretches that a rewrite has reached (see `keyspaces::blind`).
 //! - A tombstone is dropped only when all other segments were born after it. Then no older record
 //!   of its key is left that it must hide (see `Segment::born`). A set that has expired and is not
 //!   in the index counts as a tombstone, because it may hide an older set.

@@ -11,6 +11,7 @@
 //!
 //! If the log exceeds the memory budget, a second read might wait for the disk. Then an item of an
 //! ordered keyspace also has the whole record. It has no section, as `gather` merges runs by key.
+//! A run with other items ends with each stretch of the rewrite, which the page cache still has.
 //!
 //! ```text
 //!  memory   │ item │ item │ … ─▶      ◀─ … │ start │ start │     only the starts are sorted
@@ -58,6 +59,7 @@ pub(super) struct Deferred {
     items_end: usize,
     count: usize,
     keeps_records: bool,
+    needs_second_read: bool,
     /// The record that is being added, if it is kept.
     encoded: Vec<u8>,
 }
@@ -66,7 +68,15 @@ impl Deferred {
     pub(super) fn new(compactor: &Compactor) -> Deferred {
         let limit = (compactor.options.segment_size / PART_OF_SEGMENT) as usize;
         let keeps_records = compactor.segments.memory.is_exceeded();
-        Deferred { memory: None, limit, items_end: 0, count: 0, keeps_records, encoded: Vec::new() }
+        Deferred {
+            memory: None,
+            limit,
+            items_end: 0,
+            count: 0,
+            keeps_records,
+            needs_second_read: false,
+            encoded: Vec::new(),
+        }
     }
 
     /// Adds a live record, while the memory is not full. Returns `false` if the record gains nothing
@@ -98,6 +108,7 @@ impl Deferred {
         }
         let Some(memory) = &mut self.memory else { return false };
         self.count += 1;
+        self.needs_second_read |= self.encoded.is_empty();
         let starts = memory.len() - self.count * START;
         let (items, starts) = memory.split_at_mut(starts);
         starts[..START].copy_from_slice(&(self.items_end as u32).to_le_bytes());
@@ -114,6 +125,11 @@ impl Deferred {
         true
     }
 
+    /// Whether an item lacks its record.
+    pub(super) fn needs_second_read(&self) -> bool {
+        self.needs_second_read
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.items_end + self.count * START >= self.limit
     }
@@ -125,6 +141,7 @@ impl Deferred {
     ) -> impl Iterator<Item = (u64, Origin, Option<Record<'_>>)> {
         let count = std::mem::take(&mut self.count);
         self.items_end = 0;
+        self.needs_second_read = false;
         let memory = self.memory.as_deref_mut().unwrap_or_default();
         let (items, starts) = memory.split_at_mut(memory.len() - count * START);
         let (items, starts) = (&*items, starts.as_chunks_mut::<START>().0);

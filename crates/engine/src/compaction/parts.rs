@@ -123,7 +123,10 @@ impl Survivors {
         if is_held() || self.missed || !reclaim::wait_for_slow_readers() {
             return full();
         }
-        assert!(victim.is_being_rewritten(), "no displaced entry refers to a removed part");
+        assert!(
+            victim.is_being_rewritten_at(part.end),
+            "no displaced entry refers to a removed part"
+        );
         assert_eq!(part.end, victim.end(), "all records after a cut were examined");
         compactor.segments.cut(victim, part.start)?;
         Ok(copied)

@@ -40,15 +40,16 @@ impl Survivors {
             return Ok(());
         }
         let Contents { segments, keyspaces, .. } = &*compactor.contents;
-        let Ok(_rewriting) = Rewriting::begin(segments, keyspaces, &victim.segment) else {
+        let Ok(rewriting) = Rewriting::begin(segments, keyspaces, &victim.segment) else {
             // An unreadable record may be the newest one of its key.
             victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
             return Ok(());
         };
-        let mut rewritten = self.rewrite(compactor, victim, effort);
+        let mut rewritten = self.rewrite(compactor, victim, &rewriting, effort);
         if let Err(Error::DiskFull { .. }) = rewritten {
             self.discard();
-            rewritten = self.rewrite_in_parts(compactor, victim);
+            let reached = rewriting.reach(victim.segment.end());
+            rewritten = reached.and_then(|()| self.rewrite_in_parts(compactor, victim));
         }
         if let Err(error) = &rewritten
             && (error.is_unreadable() || error.is_corruption())
@@ -86,6 +87,7 @@ impl Survivors {
         &mut self,
         compactor: &Compactor,
         Victim { segment: victim, output }: &Victim,
+        rewriting: &Rewriting<'_>,
         effort: Effort,
     ) -> Result<Option<u64>> {
         assert!(victim.is_sealed(), "only sealed segments are rewritten");
@@ -102,12 +104,15 @@ impl Survivors {
         }
         let deferred = Deferred::new(compactor);
         Rewrite { survivors: self, compactor, victim, floor, effort, throttle, copied: 0 }
-            .run(deferred)
+            .run(rewriting, deferred)
     }
 
     /// Makes all copies durable and removes the old segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
-        assert!(victim.is_being_rewritten(), "no displaced entry refers to a removed segment");
+        assert!(
+            victim.is_being_rewritten_at(victim.end()),
+            "no displaced entry refers to a removed segment"
+        );
         assert!(!victim.holds_entries(), "no replicated log reads a removed segment");
         self.make_durable(compactor)?;
         compactor.segments.retire(std::slice::from_ref(victim))
@@ -128,12 +133,19 @@ struct Rewrite<'a> {
 }
 
 impl Rewrite<'_> {
-    fn run(mut self, mut deferred: Deferred) -> Result<Option<u64>> {
+    fn run(mut self, rewriting: &Rewriting<'_>, mut deferred: Deferred) -> Result<Option<u64>> {
         let Rewrite { compactor, victim, floor, .. } = self;
         let file = victim.file();
         let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
         let mut origins = Origins::default();
         loop {
+            if !victim.is_being_rewritten_at(scanner.offset()) {
+                // Later, each record of this stretch would need a read from the disk.
+                if deferred.needs_second_read() && self.copy_in_order(&mut deferred)?.is_break() {
+                    return Ok(None);
+                }
+                rewriting.reach(scanner.offset())?;
+            }
             match scanner.step()? {
                 Step::Record { offset, length, record } => {
                     let (from, origin) = (victim.location(offset), origins.next(&record));
@@ -148,6 +160,7 @@ impl Rewrite<'_> {
                 Step::End => break,
                 Step::Bad(_) => {
                     let part = scanner.offset()..scanner.next_valid()?;
+                    rewriting.reach(part.end)?;
                     if !can_discard(&compactor.contents, victim, part.clone(), floor) {
                         victim.pause_compaction(None);
                         return Ok(None);

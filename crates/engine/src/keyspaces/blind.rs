@@ -12,13 +12,13 @@
 //! |---|---|
 //! | reads and writes of a key; scans; iteration | search them too |
 //! | counts; iteration of a snapshot; clearing during a snapshot | verify all first, while no more are displaced |
-//! | compaction | verifies those of its segment first, while no more of it are displaced |
+//! | compaction | verifies those of each stretch of its segment first; no more of that stretch are displaced |
 //! | scrubs and scans of shards | verify those of a segment in which they find corruption |
 //! | checkpoints | contain them |
 //! | removal of expired keys; eviction; random keys | find them once they are restored |
 //!
 //! # Invariants
-//! - The segment of a displaced entry is not rewritten, truncated or removed.
+//! - A displaced record is not rewritten. Its segment is not truncated or removed.
 //! - A displaced record is a `Set`, so it refers to no other record.
 //! - An entry stays displaced while its key cannot be read. Nothing is guessed.
 
@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::key_index::KeyIndex;
 use super::{KeyspaceState, Keyspaces};
 use crate::error::{Error, Result};
-use crate::ids::{Location, SegmentSlot};
+use crate::ids::Location;
 use crate::index::{Displaced, Entry, Index, KeyHash, Pause, TableNumber};
 use crate::log::misses::Waiting;
 use crate::log::read_ahead::ReadAhead;
@@ -42,6 +42,12 @@ const LEAST_MEMORY: u64 = 1 << 20;
 /// Maximum distance in bytes between two records that are verified with one request. A disk that
 /// limits requests charges the same for a large one.
 const MAX_DISTANCE: u64 = 64 << 10;
+/// A stretch of a rewrite is this fraction of the memory budget, so that the page cache can keep it.
+const STRETCH_OF_BUDGET: u64 = 32;
+/// Bytes of a stretch with any budget.
+const SHORTEST_STRETCH: u64 = 1 << 20;
+/// Bytes after a stretch that are read ahead, so that sets seldom wait when the next one begins.
+const AHEAD_OF_STRETCH: usize = 4 << 20;
 
 /// The memory of the displaced entries of all indexes.
 #[derive(Debug, Default)]
@@ -86,7 +92,8 @@ pub fn displaceable<'g>(
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
     let location = index.displaceable(guard, hash, key)?;
     let segment = segments.get(location, guard)?;
-    (!segment.has_deadlines() && !segment.is_being_rewritten()).then_some((segment, location))
+    let must_be_read = segment.has_deadlines() || segment.is_being_rewritten_at(location.offset());
+    (!must_be_read).then_some((segment, location))
 }
 
 /// Removes the records from `locations` that are displaced and stale, or whose keys cannot be read.
@@ -121,7 +128,7 @@ fn stale_length(segments: &Segments, displaced: &Displaced, guard: &Guard) -> Re
 /// # Errors
 /// If the key of a record cannot be read. All other entries are verified.
 pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
-    verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), None)
+    verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), |_| true)
 }
 
 /// Verifies all entries if they need much memory.
@@ -134,12 +141,22 @@ pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
 
 /// As [`verify_all`], for one keyspace.
 pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
-    verify(segments, [keyspace].into_iter(), None)
+    verify(segments, [keyspace].into_iter(), |_| true)
 }
 
 /// As [`verify_all`], for one segment.
 pub fn verify_segment(segments: &Segments, keyspaces: &Keyspaces, segment: &Segment) -> Result<()> {
-    verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), Some(segment.slot))
+    verify_before(segments, keyspaces, segment, u64::MAX)
+}
+
+fn verify_before(
+    segments: &Segments,
+    keyspaces: &Keyspaces,
+    segment: &Segment,
+    end: u64,
+) -> Result<()> {
+    let is_wanted = |place: Location| place.slot() == segment.slot && place.offset() < end;
+    verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), is_wanted)
 }
 
 /// Verifies the entries of a keyspace, so that its index has all keys until the result is dropped.
@@ -159,44 +176,71 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     })
 }
 
-/// No entry of a segment is displaced while this exists.
+/// While this exists, no entry is displaced in the stretches of a segment that it has reached.
+///
+/// ```text
+///  │ copied │ copied │ in the page cache │ sets are still blind         │
+/// ```
 #[must_use]
-pub struct Rewriting<'a>(&'a Segment);
+pub struct Rewriting<'a> {
+    segments: &'a Segments,
+    keyspaces: &'a Keyspaces,
+    segment: &'a Segment,
+}
 
 impl<'a> Rewriting<'a> {
-    /// Verifies the entries of a segment. The caller holds the maintenance lock.
+    /// Reaches the first stretch. The caller holds the maintenance lock.
     ///
     /// # Errors
     /// As [`verify_all`].
     pub fn begin(
-        segments: &Segments,
-        keyspaces: &Keyspaces,
+        segments: &'a Segments,
+        keyspaces: &'a Keyspaces,
         segment: &'a Segment,
     ) -> Result<Rewriting<'a>> {
-        assert!(!segment.is_being_rewritten(), "a segment has one rewrite at a time");
-        segment.set_being_rewritten(true);
-        let rewriting = Rewriting(segment);
-        verify_segment(segments, keyspaces, segment)?;
+        assert!(!segment.is_being_rewritten_at(0), "a segment has one rewrite at a time");
+        let rewriting = Rewriting { segments, keyspaces, segment };
+        rewriting.reach(0)?;
         Ok(rewriting)
+    }
+
+    /// Verifies the entries up to `offset` and of a stretch after it, unless it was reached before.
+    ///
+    /// # Errors
+    /// As [`verify_all`]. The rewrite must then end.
+    pub fn reach(&self, offset: u64) -> Result<()> {
+        let Rewriting { segments, keyspaces, segment } = *self;
+        if segment.is_being_rewritten_at(offset) {
+            return Ok(());
+        }
+        let end = offset + (segments.memory.bytes() / STRETCH_OF_BUDGET).max(SHORTEST_STRETCH);
+        let is_last = end >= segment.end() || !segments.memory.is_exceeded();
+        let end = if is_last { u64::MAX } else { end };
+        segment.set_rewrite_end(end);
+        verify_before(segments, keyspaces, segment, end)?;
+        if !is_last {
+            segment.file().will_need(end, AHEAD_OF_STRETCH);
+        }
+        Ok(())
     }
 }
 
 impl Drop for Rewriting<'_> {
     fn drop(&mut self) {
-        self.0.set_being_rewritten(false);
+        self.segment.set_rewrite_end(0);
     }
 }
 
 fn verify<'k>(
     segments: &Segments,
     keyspaces: impl Iterator<Item = &'k KeyspaceState>,
-    only: Option<SegmentSlot>,
+    is_wanted: impl Fn(Location) -> bool,
 ) -> Result<()> {
     let mut all: Vec<(&Index, TableNumber, Entry)> = Vec::new();
     for keyspace in keyspaces {
         let KeyIndex::Hashed(index) = &keyspace.index else { continue };
         index.each_displaced(|table, entry| {
-            if only.is_none_or(|slot| entry.location().slot() == slot) {
+            if is_wanted(entry.location()) {
                 all.push((index, table, entry));
             }
         });

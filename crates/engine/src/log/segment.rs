@@ -81,7 +81,8 @@ pub struct Segment {
     pins: AtomicU64,
     has_deadlines: AtomicBool,
     is_referenced: AtomicBool,
-    is_being_rewritten: AtomicBool,
+    /// A rewrite has reached the records before this offset.
+    rewrite_end: AtomicU64,
     replay_start: AtomicU64,
     /// The value of `synced` in the manifest on disk.
     recorded: AtomicU64,
@@ -148,7 +149,7 @@ impl Segment {
             pins: AtomicU64::new(0),
             has_deadlines: AtomicBool::new(false),
             is_referenced: AtomicBool::new(false),
-            is_being_rewritten: AtomicBool::new(false),
+            rewrite_end: AtomicU64::new(0),
             replay_start: AtomicU64::new(0),
         }
     }
@@ -319,13 +320,13 @@ impl Segment {
         !self.is_referenced.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether compaction needs all current records of the segment in the tables of the indexes.
-    pub fn is_being_rewritten(&self) -> bool {
-        self.is_being_rewritten.load(Ordering::SeqCst)
+    /// Whether compaction needs the current records up to `offset` in the tables of the indexes.
+    pub fn is_being_rewritten_at(&self, offset: u64) -> bool {
+        offset < self.rewrite_end.load(Ordering::SeqCst)
     }
 
-    pub fn set_being_rewritten(&self, yes: bool) {
-        self.is_being_rewritten.store(yes, Ordering::SeqCst);
+    pub fn set_rewrite_end(&self, end: u64) {
+        self.rewrite_end.store(end, Ordering::SeqCst);
     }
 
     /// The offset at which the next opening starts to read records, according to the newest

@@ -21,6 +21,58 @@ fn compaction_keeps_a_displaced_key() {
     }
 }
 
+/// A store whose first segment is sealed and not in memory. It has three stretches of keys in
+/// ascending order, and then "last".
+fn with_long_segment() -> (SimDisk, KvStore) {
+    let disk = SimDisk::new();
+    let options = options(&disk).segment_size(4 * SHORTEST_STRETCH);
+    let store = KvStore::open_with("/store", options).unwrap();
+    store.set("last", vec![0; 100_000]).unwrap();
+    (0..900_u16).for_each(|key| store.set(key.to_be_bytes(), [1; 3000]).unwrap());
+    store.set("last", "old").unwrap();
+    store.core().log_end.lock().retire_active_if_used();
+    store.core().syncer.seal_filled().unwrap();
+    store.checkpoint().unwrap();
+    disk.evict_pages();
+    (disk, store)
+}
+
+#[test]
+fn sets_are_blind_until_a_rewrite_reaches_their_records() {
+    let (disk, store) = with_long_segment();
+    let Contents { segments, keyspaces, .. } = store.contents();
+    let first = segments.all().remove(0);
+    let rewriting = Rewriting::begin(segments, keyspaces, &first).unwrap();
+    let needs_disk = |key: u16| store.reader().set_needs_disk(&key.to_be_bytes());
+    disk.evict_pages();
+    assert_eq!([0, 450, 899].map(needs_disk), [true, false, false]);
+    store.set("last", "new").unwrap();
+    rewriting.reach(SHORTEST_STRETCH).unwrap();
+    disk.evict_pages();
+    assert_eq!(([0, 450, 899].map(needs_disk), displaced(&store)), ([true, true, false], 1));
+    rewriting.reach(first.end()).unwrap();
+    assert_eq!(displaced(&store), 0);
+}
+
+#[test]
+fn a_rewrite_verifies_and_sorts_one_stretch_after_the_other() {
+    let (disk, store) = with_long_segment();
+    // A sort of the whole segment would reverse the keys.
+    store.index_sections(|key| !u16::from_be_bytes([key[0], key[1]]));
+    store.set("last", "new").unwrap();
+    assert_eq!(displaced(&store), 1);
+    assert_eq!((compact_one(&store), displaced(&store)), (1, 0));
+    let offset = |key: u16| {
+        let (contents, key) = (store.contents(), key.to_be_bytes());
+        let keyspace = contents.keyspaces.default_keyspace();
+        contents.find(&pin(), keyspace, contents.hash(&key), &key).unwrap().unwrap().0.offset()
+    };
+    assert!([1, 0, 451, 450, 899, 898].map(offset).is_sorted());
+    let image = disk.crashed_image(CrashPlan::KillProcess);
+    let reopened = KvStore::open_with("/store", options(&image)).unwrap();
+    assert_eq!((reopened.len(), value(&reopened, "last").as_deref()), (901, Some("new")));
+}
+
 #[test]
 fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
     let [a, b, _] = twins();
