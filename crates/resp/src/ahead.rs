@@ -12,6 +12,8 @@ use super::request::{Decoded, Decoder, Limits, ProtocolError};
 pub struct Ahead {
     ranges: Vec<Range>,
     requests: Vec<Request>,
+    /// The words of inline requests. They are copied, as they may contain escapes.
+    lines: Vec<OwnedRequest>,
 }
 
 struct Request {
@@ -19,8 +21,8 @@ struct Request {
     length: usize,
     first: usize,
     count: usize,
-    /// The words of an inline request. They are copied, as they may contain escapes.
-    line: Option<OwnedRequest>,
+    /// The index in `lines`, for an inline request.
+    line: Option<usize>,
 }
 
 impl Ahead {
@@ -35,6 +37,7 @@ impl Ahead {
     ) -> Result<(), ProtocolError> {
         self.ranges.clear();
         self.requests.clear();
+        self.lines.clear();
         let mut start = 0;
         while self.requests.len() < most {
             let rest = &bytes[start..];
@@ -42,7 +45,10 @@ impl Ahead {
             let first = self.ranges.len();
             self.ranges.extend_from_slice(decoder.ranges());
             let count = self.ranges.len() - first;
-            let line = decoder.is_line().then(|| OwnedRequest::copy(decoder.args(rest)));
+            let line = decoder.is_line().then_some(self.lines.len());
+            if line.is_some() {
+                self.lines.push(OwnedRequest::copy(decoder.args(rest)));
+            }
             self.requests.push(Request { start, length, first, count, line });
             start += length;
         }
@@ -58,16 +64,17 @@ impl Ahead {
     }
 
     /// Length of request `number` in bytes.
+    #[inline]
     pub fn length(&self, number: usize) -> usize {
         self.requests[number].length
     }
 
     /// The words of request `number`. `bytes` must be the same as in [`fill`](Ahead::fill).
-    #[inline]
+    #[inline(always)]
     pub fn args<'a>(&'a self, number: usize, bytes: &'a [u8]) -> Args<'a> {
         let request = &self.requests[number];
-        match &request.line {
-            Some(line) => line.args(),
+        match request.line {
+            Some(line) => self.lines[line].args(),
             None => Args::new(
                 &bytes[request.start..request.start + request.length],
                 &self.ranges[request.first..request.first + request.count],

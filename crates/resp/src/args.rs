@@ -66,6 +66,7 @@ impl<'a> Args<'a> {
     }
 
     /// Length of all words, in bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.ranges.iter().map(|(_, length)| *length as usize).sum()
     }

@@ -7,11 +7,18 @@
 //! ```
 
 /// Whether `bytes` are one reply, maybe after push messages.
-pub fn is_one_reply(mut bytes: &[u8]) -> bool {
-    // A scalar has the right length by itself.
-    if !matches!(bytes.first(), Some(b'*' | b'%' | b'~' | b'>' | b'|')) {
-        return !bytes.is_empty();
+#[inline(always)]
+pub fn is_one_reply(bytes: &[u8]) -> bool {
+    match bytes {
+        [] => false,
+        [b'*' | b'%' | b'~' | b'>' | b'|', ..] => has_stated_elements(bytes),
+        // A scalar has the right length by itself.
+        _ => true,
     }
+}
+
+/// As [`is_one_reply`], for bytes that begin with the header of an aggregate.
+fn has_stated_elements(mut bytes: &[u8]) -> bool {
     // Replies, and missing elements of the current one.
     let (mut replies, mut missing) = (0_usize, 0_usize);
     while let Some(kind) = bytes.first() {

@@ -119,17 +119,20 @@ impl Fragment<'_> {
 
 impl<'a> Reply<'a> {
     /// Appends the reply to `out`.
+    #[inline(always)]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Reply<'a> {
         Reply::limited(out, protocol, usize::MAX)
     }
 
     /// As [`new`](Reply::new), but `out` grows to at most about `most` bytes. What exceeds that is
     /// not written, and neither is the rest: see [`is_cut`](Reply::is_cut).
+    #[inline(always)]
     pub fn limited(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
         Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
     }
 
     /// Lets the buffer grow to at most about `most` bytes, as [`limited`](Reply::limited).
+    #[inline(always)]
     pub fn up_to(self, most: usize) -> Reply<'a> {
         Reply { most: most.max(1), ..self }
     }

@@ -106,20 +106,13 @@ pub enum Decoded {
     Incomplete,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// At the start of a request.
-    Start,
-    /// Before a word; the number of words that remain.
-    Words { left: usize },
-    /// Within a word of this length; the number of words that remain after it.
-    Word { length: usize, left: usize },
-}
-
 /// Parses requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Decoder {
-    state: State,
+    /// Number of words that the request still lacks. 0 at the start of a request.
+    left: usize,
+    /// The length of the word at `at`, if only a part of it has arrived.
+    announced: Option<usize>,
     /// The position up to which the request is parsed.
     at: usize,
     ranges: Vec<Range>,
@@ -127,17 +120,11 @@ pub struct Decoder {
     line: Vec<u8>,
 }
 
-impl Default for Decoder {
-    fn default() -> Decoder {
-        Decoder { state: State::Start, at: 0, ranges: Vec::new(), line: Vec::new() }
-    }
-}
-
 impl Decoder {
     /// Parses the request at the beginning of `bytes`. After [`Decoded::Incomplete`], `bytes` must
     /// begin with the same bytes as before.
     pub fn decode(&mut self, bytes: &[u8], limits: &Limits) -> Result<Decoded, ProtocolError> {
-        if self.state == State::Start {
+        if self.left == 0 {
             match bytes.first() {
                 None => return Ok(Decoded::Incomplete),
                 Some(b'*') => {
@@ -148,28 +135,22 @@ impl Decoder {
                 Some(_) => return self.decode_line(bytes, limits),
             }
         }
-        loop {
-            match self.state {
-                State::Start | State::Words { left: 0 } => {
-                    self.state = State::Start;
-                    return Ok(Decoded::Request(std::mem::take(&mut self.at)));
-                }
-                State::Words { left } => {
-                    let Some(length) = self.word_length(bytes, limits)? else {
-                        return Ok(Decoded::Incomplete);
-                    };
-                    self.state = State::Word { length, left: left - 1 };
-                }
-                State::Word { length, left } => {
-                    if bytes.len() < self.at + length + 2 {
-                        return Ok(Decoded::Incomplete);
-                    }
-                    self.ranges.push((self.at as u32, length as u32));
-                    self.at += length + 2;
-                    self.state = State::Words { left };
-                }
+        while self.left > 0 {
+            let length = match self.announced.take() {
+                None => self.word_length(bytes, limits)?,
+                announced => announced,
+            };
+            let Some(length) = length else { return Ok(Decoded::Incomplete) };
+            let end = self.at + length + 2;
+            if bytes.len() < end {
+                self.announced = Some(length);
+                return Ok(Decoded::Incomplete);
             }
+            self.ranges.push((self.at as u32, length as u32));
+            self.at = end;
+            self.left -= 1;
         }
+        Ok(Decoded::Request(std::mem::take(&mut self.at)))
     }
 
     /// The words of the request that was parsed last, at the beginning of `bytes`.
@@ -191,17 +172,15 @@ impl Decoder {
 
     /// Discards an incomplete request: the next bytes begin with a new one.
     pub fn restart(&mut self) {
-        self.state = State::Start;
+        self.left = 0;
+        self.announced = None;
         self.at = 0;
         self.reset();
     }
 
     /// The minimum length of the incomplete request in bytes, if it has announced a word.
     pub fn expected(&self) -> Option<usize> {
-        match self.state {
-            State::Word { length, .. } => Some(self.at + length + 2),
-            _ => None,
-        }
+        self.announced.map(|length| self.at + length + 2)
     }
 
     /// Frees memory that only an unusually large request needed.
@@ -213,10 +192,14 @@ impl Decoder {
 
     /// Parses the number of words.
     fn begin(&mut self, bytes: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
-        let Some(line) = line_at(bytes, 1, ProtocolError::CountLine)? else { return Ok(false) };
-        let count = line.number.ok_or(ProtocolError::Count)?;
+        let (count, line_length) = match line_at(bytes, 1) {
+            Line::Number { number, length } => (number, length),
+            Line::Incomplete => return Ok(false),
+            Line::Invalid => return Err(ProtocolError::Count),
+            Line::TooLong => return Err(ProtocolError::CountLine),
+        };
         self.reset();
-        self.at = 1 + line.length + 2;
+        self.at = 1 + line_length + 2;
         let count = usize::try_from(count).unwrap_or(0);
         if count > limits.arguments {
             return Err(match limits.caller {
@@ -224,10 +207,11 @@ impl Decoder {
                 Caller::Unknown => ProtocolError::UnauthenticatedCount,
             });
         }
-        self.state = State::Words { left: count };
+        self.left = count;
         Ok(true)
     }
 
+    #[inline(always)]
     fn word_length(
         &mut self,
         bytes: &[u8],
@@ -238,18 +222,20 @@ impl Decoder {
             Some(b'$') => {}
             Some(other) => return Err(ProtocolError::Word(*other)),
         }
-        let Some(line) = line_at(bytes, self.at + 1, ProtocolError::LengthLine)? else {
-            return Ok(None);
+        let (number, line_length) = match line_at(bytes, self.at + 1) {
+            Line::Number { number, length } => (number, length),
+            Line::Incomplete => return Ok(None),
+            Line::Invalid => return Err(ProtocolError::Length),
+            Line::TooLong => return Err(ProtocolError::LengthLine),
         };
-        let length = line.number.and_then(|n| usize::try_from(n).ok());
-        let length = length.ok_or(ProtocolError::Length)?;
+        let Ok(length) = usize::try_from(number) else { return Err(ProtocolError::Length) };
         if length > limits.bulk {
             return Err(match limits.caller {
                 Caller::Known => ProtocolError::Length,
                 Caller::Unknown => ProtocolError::UnauthenticatedLength,
             });
         }
-        self.at += 1 + line.length + 2;
+        self.at += 1 + line_length + 2;
         Ok(Some(length))
     }
 
@@ -290,20 +276,20 @@ impl Decoder {
 }
 
 /// A line that should hold a count or a length.
-struct NumberLine {
-    /// `None` if the line holds something else.
-    number: Option<i64>,
-    /// Bytes, without the end of the line.
-    length: usize,
+enum Line {
+    Number {
+        number: i64,
+        /// Bytes, without the end of the line.
+        length: usize,
+    },
+    Incomplete,
+    Invalid,
+    TooLong,
 }
 
-/// The line that begins at `start`, or `None` if it is incomplete.
+/// The line that begins at `start`.
 #[inline(always)]
-fn line_at(
-    bytes: &[u8],
-    start: usize,
-    too_long: ProtocolError,
-) -> Result<Option<NumberLine>, ProtocolError> {
+fn line_at(bytes: &[u8], start: usize) -> Line {
     let digit = |byte: u8| i64::from(byte - b'0');
     let rest = bytes.get(start..).unwrap_or_default();
     // Most of these lines have one or two digits.
@@ -312,20 +298,21 @@ fn line_at(
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
             (10 * digit(tens) + digit(ones), 2)
         }
-        _ => return any_line(rest, too_long),
+        _ => return any_line(rest),
     };
-    Ok(Some(NumberLine { number: Some(number), length }))
+    Line::Number { number, length }
 }
 
 /// As [`line_at`], for a line of any length at the beginning of `rest`.
-fn any_line(rest: &[u8], too_long: ProtocolError) -> Result<Option<NumberLine>, ProtocolError> {
+#[inline(always)]
+fn any_line(rest: &[u8]) -> Line {
     let short = rest.iter().take(8).position(|byte| *byte == b'\r');
     match short.or_else(|| memchr(b'\r', &rest[..rest.len().min(MAX_HEADER_LINE)])) {
         Some(length) if length + 1 < rest.len() => {
-            Ok(Some(NumberLine { number: number(&rest[..length]), length }))
+            number(&rest[..length]).map_or(Line::Invalid, |number| Line::Number { number, length })
         }
-        None if rest.len() > MAX_HEADER_LINE => Err(too_long),
-        _ => Ok(None),
+        None if rest.len() > MAX_HEADER_LINE => Line::TooLong,
+        _ => Line::Incomplete,
     }
 }
 
