@@ -169,13 +169,13 @@ impl Data {
     }
 
     /// `maxmemory-clients`, as far as it applies to the requests of `sender`.
-    #[inline]
+    #[inline(always)]
     fn clients_memory(&self, sender: Sender) -> Option<usize> {
         if sender.is_trusted() { Some(usize::MAX) } else { self.config.hot().clients_memory() }
     }
 
     /// Begins a reply that takes its memory from that of all clients.
-    #[inline]
+    #[inline(always)]
     pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol, to: Sender) -> Reply<'r> {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }

@@ -49,6 +49,7 @@ impl HotLimit {
         self.soft_seconds.store(limit.soft_seconds, Ordering::Relaxed);
     }
 
+    #[inline]
     fn get(&self) -> OutputLimit {
         OutputLimit {
             hard: self.hard.load(Ordering::Relaxed),
@@ -63,6 +64,7 @@ impl HotLimit {
 pub const MAX_CLUSTERED_VALUE: u64 = 64 << 20;
 
 /// The size as a length in memory.
+#[inline]
 fn length(number: &AtomicU64) -> usize {
     usize::try_from(number.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
 }
@@ -154,6 +156,7 @@ impl Hot {
 
     /// `client-output-buffer-limit` for normal clients. During a change, a reader may see parts of
     /// both values.
+    #[inline(always)]
     pub fn output_limit(&self) -> OutputLimit {
         self.output.get()
     }
@@ -169,6 +172,7 @@ impl Hot {
     }
 
     /// `maxmemory-clients`, in bytes. `None` for no limit.
+    #[inline(always)]
     pub fn clients_memory(&self) -> Option<usize> {
         Some(length(&self.clients_memory)).filter(|bytes| *bytes != 0)
     }
@@ -178,16 +182,19 @@ impl Hot {
     }
 
     /// `max-key-length`, in bytes.
+    #[inline]
     pub fn max_key_length(&self) -> usize {
         length(&self.max_key_length)
     }
 
     /// `max-value-length`, in bytes.
+    #[inline]
     pub fn max_value_length(&self) -> usize {
         length(&self.max_value_length)
     }
 
     /// `slowlog-log-slower-than`. `None` if the slow log is off.
+    #[inline]
     pub fn slow_from(&self) -> Option<Duration> {
         Microseconds(self.slow_from.load(Ordering::Relaxed)).from_zero()
     }
@@ -197,6 +204,7 @@ impl Hot {
     }
 
     /// `latency-monitor-threshold`. `None` if it is off.
+    #[inline]
     pub fn delay_from(&self) -> Option<Duration> {
         Milliseconds(self.delay_from.load(Ordering::Relaxed)).above_zero()
     }

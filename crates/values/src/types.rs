@@ -215,6 +215,9 @@ pub fn pack(object: Object) -> Option<(ValueTag, Vec<u8>)> {
     }
 }
 
+const HASH_TAG: ValueTag = ValueType::Hash.tag();
+const HASH_ROOT_TAG: ValueTag = ValueType::Hash.root_tag();
+
 /// The deadline of a key whose record has this value and expires at `expires_at`. A hash can expire
 /// with its last field, before the deadline of its key.
 #[inline]
@@ -223,9 +226,9 @@ pub fn key_deadline(
     bytes: &[u8],
     expires_at: Option<UnixMillis>,
 ) -> Option<UnixMillis> {
-    if tag == ValueType::Hash.tag() {
+    if tag == HASH_TAG {
         hash::key_deadline(bytes, expires_at)
-    } else if tag == ValueType::Hash.root_tag() {
+    } else if tag == HASH_ROOT_TAG {
         root::key_deadline(bytes, expires_at)
     } else {
         expires_at
@@ -234,7 +237,7 @@ pub fn key_deadline(
 
 /// The deadlines of the fields of a small hash that expire after `now`. Other values have none.
 pub fn field_deadlines(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
-    if tag == ValueType::Hash.tag() { hash::field_deadlines(bytes, now) } else { Vec::new() }
+    if tag == HASH_TAG { hash::field_deadlines(bytes, now) } else { Vec::new() }
 }
 
 /// The bytes and the expiry of the record of a hash whose fields all expire. `None` for all other
@@ -245,9 +248,9 @@ pub fn expiring_hash(
     bytes: &[u8],
     deadline: Option<UnixMillis>,
 ) -> Option<(Vec<u8>, UnixMillis)> {
-    if tag == ValueType::Hash.tag() {
+    if tag == HASH_TAG {
         hash::with_key_deadline(bytes, deadline)
-    } else if tag == ValueType::Hash.root_tag() {
+    } else if tag == HASH_ROOT_TAG {
         root::with_key_deadline(bytes, deadline)
     } else {
         None

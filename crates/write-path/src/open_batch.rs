@@ -36,11 +36,13 @@ pub enum Staged {
 }
 
 impl State {
+    #[inline]
     pub fn open_batch(&self) -> BatchId {
         self.id(self.open.number)
     }
 
     /// Number of effects in the open batch, and their bytes.
+    #[inline]
     pub fn gathered(&self) -> (usize, u64) {
         (self.open.batch.len(), self.open.batch.bytes())
     }
@@ -59,6 +61,7 @@ impl State {
     /// Adds an effect of a transaction, whose operations begin with `first`. If possible, a large
     /// value replaces an earlier one of the transaction: a bitmap that changes a hundred times is
     /// written once.
+    #[inline(always)]
     pub fn stage_together(
         &mut self,
         first: usize,

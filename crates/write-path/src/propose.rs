@@ -29,6 +29,7 @@ const SINGLE_COMMAND_PERIOD: Duration = Duration::from_secs(1);
 
 impl State {
     /// Whether the open batch must be proposed before more is added.
+    #[inline(always)]
     pub fn has_much_gathered(&self) -> bool {
         let (operations, bytes) = self.gathered();
         let bytes = bytes + DESCRIPTION_COPIES * self.open.described as u64;
@@ -36,6 +37,7 @@ impl State {
         operations > 0 && (is_large || self.batches_single_commands())
     }
 
+    #[inline]
     fn batches_single_commands(&self) -> bool {
         self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
     }

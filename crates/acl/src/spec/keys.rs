@@ -49,6 +49,7 @@ pub enum Begin {
 
 impl Begin {
     /// The number of the argument, which may be past the last. `None` if the option is missing.
+    #[inline(always)]
     fn number<A: Arguments + ?Sized>(self, arguments: &A) -> Option<usize> {
         match self {
             Begin::Index(index) => Some(usize::from(index)),
@@ -205,6 +206,7 @@ impl Spec {
         self.writes_all_keys() || self.key_specs.as_slice().iter().any(is_unknown)
     }
 
+    #[inline(always)]
     fn declared_keys<'a, A: Arguments + ?Sized>(&'a self, arguments: &'a A) -> Keys<'a, A> {
         let specs = self.key_specs.as_slice();
         Keys { specs, arguments, at: 0, end: 0, step: 1, flags: KeyFlags::NONE }

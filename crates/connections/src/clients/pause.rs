@@ -35,17 +35,20 @@ impl Pause {
     }
 
     /// Whether commands may have to wait.
+    #[inline(always)]
     pub fn is_on(&self) -> bool {
         self.all.load(Ordering::Acquire) != 0 || self.writes.load(Ordering::Acquire) != 0
     }
 
     /// Until when a command must wait. `may_write` decides whether it may write.
-    #[inline]
+    #[inline(always)]
     pub fn until(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
+        if self.is_on() { self.end_for(may_write) } else { None }
+    }
+
+    #[cold]
+    fn end_for(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
         let (all, writes) = (self.all.load(Ordering::Relaxed), self.writes.load(Ordering::Relaxed));
-        if all == 0 && writes == 0 {
-            return None;
-        }
         let until = if may_write() { all.max(writes) } else { all };
         let now = clock::monotonic().as_millis() as u64;
         (until > now).then(|| Duration::from_millis(until))

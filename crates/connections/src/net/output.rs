@@ -205,6 +205,7 @@ impl Output {
 
     /// Keeps the words of a write that was read at `read_at`, in case its client waits for too long.
     /// `was_slow` is whether its evaluation alone took too long.
+    #[inline(always)]
     pub fn keep_write(
         &mut self,
         read_at: Duration,

@@ -62,6 +62,7 @@ impl Waits {
 
     /// Keeps the words of a write. Of the writes that wait together, only the first is kept, and those whose
     /// evaluation was slow.
+    #[inline(always)]
     pub fn keep(
         &mut self,
         read_at: Duration,

@@ -40,6 +40,7 @@ impl Diagnostics {
 
     /// Records the duration of a command if it exceeds a threshold. `command` returns the entry for
     /// `SLOWLOG`, if any.
+    #[inline(always)]
     pub fn note_time(&self, took: Duration, command: impl FnOnce() -> Option<SlowCommand>) {
         let hot = self.config.hot();
         if hot.slow_from().is_some_and(|from| took >= from)

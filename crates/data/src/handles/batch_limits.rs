@@ -163,7 +163,7 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Whether records of `total` bytes, the last one of `last` bytes, fit into the open batch,
     /// which loses `freed` bytes. In a transaction, any record may be followed by another.
-    #[inline]
+    #[inline(always)]
     pub fn has_room(&mut self, total: u64, last: u64, freed: u64) -> bool {
         let (records, bytes) = self.cx.queue().gathered();
         let all = bytes + records as u64 * RECORD_OVERHEAD + total - freed;

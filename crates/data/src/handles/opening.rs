@@ -20,7 +20,7 @@ const NO_PERMISSION: CommandError = CommandError::text("NOPERM No permissions to
 ///
 /// # Errors
 /// If the key is reserved, or the user has no permission for it.
-#[inline]
+#[inline(always)]
 pub(super) fn open(cx: &mut Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
     #[cfg(any(test, feature = "simulation"))]
     if let Some(opened) = &mut cx.access.opened {

@@ -154,10 +154,7 @@ impl Context<'_, '_> {
             // `SET` also uses the key that it replaces. For other policies, it is young anyway.
             self.note_use(key);
         }
-        let mut notes = match self.is_noted() {
-            true => self.notes_of_record(key, effect, events),
-            false => Vec::new(),
-        };
+        let notes = self.is_noted().then(|| self.notes_of_record(key, effect, events));
         self.access.may_make_room = false;
         let is_described = changes::are_wanted(self);
         if is_described {
@@ -166,13 +163,15 @@ impl Context<'_, '_> {
         let change = if effect == Effect::Remove { Change::Any } else { change_of(self.spec) };
         let (first, keyspace) = (self.call.first_own, self.access.keyspace.number());
         let state = self.queue();
-        if state.stage_together(first, keyspace, key, effect, change) == Staged::Replaced {
-            // Each operation has one author.
-            notes.retain(|note| !matches!(note, Note::Author { .. }));
-        } else if is_described {
+        let staged = state.stage_together(first, keyspace, key, effect, change);
+        if staged == Staged::Added && is_described {
             state.cover_last();
         }
-        if !notes.is_empty() {
+        if let Some(mut notes) = notes {
+            if staged == Staged::Replaced {
+                // Each operation has one author.
+                notes.retain(|note| !matches!(note, Note::Author { .. }));
+            }
             state.annotate(notes);
         }
         if let Effect::Set { value, tag, .. } = effect

@@ -82,7 +82,10 @@ impl Turn<'_> {
             self.lock_queue(queue_id, session, spec, args)?;
         }
         // A pause that began meanwhile lets no further write through.
-        self.paused(session, spec).map_or(Ok(()), |until| Err(Wait::Pause(until).into()))
+        if let Some(until) = self.paused(session, spec) {
+            return Err(Wait::Pause(until).into());
+        }
+        Ok(())
     }
 
     /// Locks a queue, and checks that it takes the write now. A wait ends the turn, which unlocks it.

@@ -20,7 +20,7 @@ use crate::run::{Turn, denial, transaction};
 
 impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.
-    #[inline]
+    #[inline(always)]
     pub(super) fn paused(&self, session: &Session, spec: &Registered) -> Option<Duration> {
         let until = self.server.clients.pause().until(|| session.may_write(spec))?;
         let is_exempt = session.sender().is_trusted()

@@ -119,7 +119,7 @@ impl ServerContext<'_, '_> {
     ///
     /// # Errors
     /// Those of the function, or if one of its writes was refused and left out.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
             Handler::Data(handler) => {
@@ -183,7 +183,7 @@ impl ServerContext<'_, '_> {
     }
 
     /// Whether the reply has the length that it states. If a stored value is malformed, it may not.
-    #[inline]
+    #[inline(always)]
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
         // A subscription has a reply for each channel. `EXEC` contains replies that were checked.
         let has_several = self.spec.subscribes || self.spec.special == Special::Exec;

@@ -61,7 +61,7 @@ impl Turn<'_> {
 
     /// The same for a command that begins to wait for keys. `SLOWLOG` shows it once it has ended.
     /// Returns how long it took.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) -> Duration {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
@@ -111,6 +111,7 @@ impl Turn<'_> {
     }
 
     /// Ends the current measurement. Returns its start and its duration.
+    #[inline(always)]
     fn end_of_run(&mut self) -> (Duration, Duration) {
         let now = clock::monotonic();
         let began = std::mem::replace(&mut self.began, now);

@@ -117,6 +117,7 @@ macro_rules! plain_times {
 
         impl $type {
             /// The time. `None` for 0 or less, which switches the setting off.
+            #[inline]
             pub fn above_zero(self) -> Option<Duration> {
                 u64::try_from(self.0).ok().filter(|number| *number > 0).map($build)
             }
@@ -161,6 +162,7 @@ impl Seconds {
 
 impl Microseconds {
     /// The time. `None` if it is negative, which switches the setting off.
+    #[inline]
     pub fn from_zero(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_micros)
     }
