@@ -68,14 +68,16 @@ pub(crate) async fn recover(
     let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
     let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
     let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
+    // Before the plan, which fails during a split.
+    if lost.is_empty() {
+        return Err(nothing_to_recover());
+    }
     let records = survivors.values().map(|survivor| survivor.record.clone());
     let readmitted: Vec<NodeRecord> =
         records.filter(|it| it.needs_readmission(&topology)).collect();
     let plan = Plan::new(topology.shards(), survivors)?;
-    if plan.groups.is_empty() || lost.is_empty() {
-        let why = "nothing to recover: each shard has a majority. Remove a dead node with \
-                   `aryavarth cluster remove NODE --lost`";
-        return Err(NodeError::Refused(why.to_owned()));
+    if plan.groups.is_empty() {
+        return Err(nothing_to_recover());
     }
     ask_all(service, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
     let lines = lost_nodes().map(|node| {
@@ -106,6 +108,12 @@ pub(crate) async fn recover(
         ))
     })?;
     Ok(recovery)
+}
+
+fn nothing_to_recover() -> NodeError {
+    let why = "nothing to recover: each shard has a majority. Remove a dead node with \
+               `aryavarth cluster remove NODE --lost`";
+    NodeError::Refused(why.to_owned())
 }
 
 /// Asks all nodes of the newest topology that any of them knows, and the removed nodes that run.
