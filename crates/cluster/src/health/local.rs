@@ -98,7 +98,8 @@ impl LocalHealth {
 
     /// Milliseconds that a sync takes here, if the disk is slow.
     pub(crate) fn slow_sync_ms(&self) -> u64 {
-        self.disk_speed.slow_sync(Instant::now()).map_or(0, |sync| sync.as_millis() as u64)
+        let slow = self.disk_speed.slow_sync(Instant::now(), self.context.options.timing);
+        slow.map_or(0, |sync| sync.as_millis() as u64)
     }
 
     /// Replicas that have not caught up yet since the start.
