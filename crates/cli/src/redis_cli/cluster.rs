@@ -8,7 +8,7 @@ use std::rc::Rc;
 use aryavarth_client::{Address, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::create::{create, no_node};
+use super::create::{CHECKS, INTERVAL, create, no_node};
 use super::failure;
 use super::options::Options;
 use crate::failure::Result;
@@ -74,6 +74,47 @@ impl Node {
     }
 }
 
+/// The nodes that one node lists, compared with the lists of all others.
+struct Survey {
+    nodes: Vec<Node>,
+    all_agree: bool,
+    covers_all_slots: bool,
+}
+
+impl Survey {
+    fn of(endpoint: &Endpoint, listed: Vec<Node>) -> Result<Survey> {
+        let here = leaders_by_slot(&listed);
+        let mut all_agree = true;
+        for node in &listed {
+            all_agree = all_agree && leaders_by_slot(&nodes(&endpoint.at(&node.place))?) == here;
+        }
+        Ok(Survey { nodes: listed, all_agree, covers_all_slots: here.len() == SLOTS })
+    }
+
+    /// A new cluster spreads its leaders, and its nodes learn of each handover at different times.
+    fn once_agreed(endpoint: &Endpoint) -> Result<Survey> {
+        for _ in 1..CHECKS {
+            let survey = Survey::of(endpoint, nodes(endpoint)?)?;
+            if survey.all_agree && survey.covers_all_slots {
+                return Ok(survey);
+            }
+            std::thread::sleep(INTERVAL);
+        }
+        Survey::of(endpoint, nodes(endpoint)?)
+    }
+}
+
+fn leaders_by_slot(nodes: &[Node]) -> BTreeMap<usize, Rc<str>> {
+    let ranges = nodes.iter().flat_map(|node| node.ranges.iter().map(move |range| (node, range)));
+    // Unlike `collect`, this does not gather the slots of overlapping ranges first.
+    let mut leaders = BTreeMap::new();
+    for (node, (first, last)) in ranges {
+        let id: Rc<str> = Rc::from(node.id.as_str());
+        leaders.extend((*first..=*last).map(|slot| (slot, Rc::clone(&id))));
+    }
+    leaders
+}
+
 /// Runs a subcommand.
 pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result<()> {
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
@@ -90,7 +131,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
         });
         let endpoints = addresses.collect::<Result<Vec<Endpoint>>>()?;
         create(&endpoints, output)?;
-        return check(&endpoints[0], &nodes(&endpoints[0])?, output);
+        return check(&endpoints[0], &Survey::once_agreed(&endpoints[0])?, output);
     }
     if !matches!(name, "call" | "check" | "info") {
         return Err(failure(format!(
@@ -122,7 +163,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
             call(&endpoint, chosen, &command, output)
         }
         "info" => info(&endpoint, &nodes, output).map(drop),
-        _ => check(&endpoint, &nodes, output),
+        _ => check(&endpoint, &Survey::of(&endpoint, nodes)?, output),
     }
 }
 
@@ -194,7 +235,8 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
 
 /// Prints the nodes, and fails if a slot has no leader or nodes disagree about the leaders. Scripts
 /// search for the verdicts, so those are the lines of `redis-cli`.
-fn check(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
+fn check(endpoint: &Endpoint, survey: &Survey, output: &mut Output) -> Result<()> {
+    let nodes = &survey.nodes;
     info(endpoint, nodes, output)?;
     output.line(&format!(">>> The nodes that {} knows", endpoint.address))?;
     for node in nodes {
@@ -207,25 +249,11 @@ fn check(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()>
             output.line(&format!("   replicates {}", node.leader))?;
         }
     }
-    let leaders = |nodes: &[Node]| -> BTreeMap<usize, Rc<str>> {
-        let ranges =
-            nodes.iter().flat_map(|node| node.ranges.iter().map(move |range| (node, range)));
-        // Unlike `collect`, this does not gather the slots of overlapping ranges first.
-        let mut leaders = BTreeMap::new();
-        for (node, (first, last)) in ranges {
-            let id = Rc::from(node.id.as_str());
-            leaders.extend((*first..=*last).map(|slot| (slot, Rc::clone(&id))));
-        }
-        leaders
-    };
-    let here = leaders(nodes);
-    for node in nodes {
-        if leaders(&self::nodes(&endpoint.at(&node.place))?) != here {
-            return Err(failure("[ERR] Nodes don't agree about configuration!"));
-        }
+    if !survey.all_agree {
+        return Err(failure("[ERR] Nodes don't agree about configuration!"));
     }
     output.line("[OK] All nodes agree about slots configuration.")?;
-    if here.len() == SLOTS {
+    if survey.covers_all_slots {
         return output.line("[OK] All 16384 slots covered.");
     }
     Err(failure("[ERR] Not all 16384 slots are covered by nodes."))

@@ -11,9 +11,9 @@ use crate::output::Output;
 use crate::remote::{Effect, Endpoint};
 
 /// Delay between two checks whether the nodes have their replicas.
-const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// Number of checks before the command fails: two minutes.
-const CHECKS: usize = 600;
+pub(super) const CHECKS: usize = 600;
 /// Checks in a row without a change of the topology or of a leader, so that no split follows.
 const STABLE_CHECKS: usize = 5;
 
