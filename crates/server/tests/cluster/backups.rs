@@ -376,6 +376,8 @@ fn all_shards_of_a_backup_have_one_moment() {
 #[test]
 fn writes_continue_if_a_backup_does_not_release_them() {
     let cluster = TestCluster::start(1, 2);
+    // A read waits until the leader of shard 1 has taken over. `HOLD` would leave the shard out.
+    expect(&mut connect(&cluster, 0), &[("GET b", "nil")]);
     let hold = || {
         let mut backup = connect(&cluster, 0);
         assert!(ask(&mut backup, "DUMPDATA HOLD").starts_with("[[1 0 8191 "));

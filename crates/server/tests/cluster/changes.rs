@@ -192,8 +192,7 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
 #[test]
 fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
     let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(KEEP).begun();
-    let shards = |status: &Value| status["shards"].as_array().unwrap().clone();
-    cluster.await_status(0, "no shard is split", |status| shards(status).len() > 3);
+    cluster.await_shards(3);
     count(&cluster, 100);
     // The position of a consumer that has not seen the splits yet.
     assert_counted(&cluster, &mut Consumer::start(&cluster, &["--from", "1:0"]));

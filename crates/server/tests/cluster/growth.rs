@@ -22,19 +22,12 @@ fn read_all(cluster: &TestCluster, count: u64) {
     }
 }
 
-fn await_shards(cluster: &TestCluster, count: usize) {
-    cluster.await_status(0, "the shards are not split", |status| {
-        // And the meta group.
-        status["shards"].as_array().unwrap().len() == count + 1
-    });
-}
-
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn it_splits_its_shards_while_they_are_written_to() {
     let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Shipped).begun();
     let load = Load::start(&cluster);
-    await_shards(&cluster, 3);
+    cluster.await_shards(3);
     load.await_more(200);
     let chief = cluster.chief();
     cluster.add();
@@ -42,7 +35,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
     load.await_more(200);
     cluster.run(chief);
     cluster.add();
-    await_shards(&cluster, 24);
+    cluster.await_shards(24);
     load.await_more(300);
     load.judge(&cluster);
 }

@@ -52,13 +52,14 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
 
 #[test]
 fn a_sharded_cluster_continues_from_its_last_node() {
-    recover(
-        TestCluster::plan(3, None)
-            .timeouts(Timeouts::Short)
-            .with(&["--routing", "forward"])
-            .begun(),
-        |_| (),
-    );
+    let cluster = TestCluster::plan(3, None)
+        .timeouts(Timeouts::Short)
+        .with(&["--routing", "forward"])
+        .begun();
+    // No shard is split while a node is down.
+    cluster.await_shards(3);
+    cluster.await_healthy();
+    recover(cluster, |_| ());
 }
 
 #[test]

@@ -344,7 +344,7 @@ fn a_single_server_becomes_replicated_and_then_sharded() {
         cluster.await_healthy();
     }
     assert_eq!(cluster.operate(0, &["enable-sharding"]).0, Some(0));
-    cluster.await_status(0, "no split", |status| status["shards"].as_array().unwrap().len() == 4);
+    cluster.await_shards(3);
     cluster.await_healthy();
     assert_eq!(cluster.command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
 

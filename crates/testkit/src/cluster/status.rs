@@ -55,7 +55,8 @@ impl TestCluster {
         panic!("{what}: {:?}\n{}", self.status(node), self.log(node));
     }
 
-    /// Waits until every running node is active, and every shard has all its replicas.
+    /// Waits until every running node is active, and every shard has a leader and all its replicas.
+    /// Splits and moves for balance may still follow.
     pub fn await_healthy(&self) {
         let running: Vec<usize> = self.live().collect();
         for node in &running {
@@ -66,6 +67,14 @@ impl TestCluster {
                 has_all_copies(status) && active.count() >= running.len()
             });
         }
+    }
+
+    /// Waits until splits have made this many shards.
+    pub fn await_shards(&self, count: usize) {
+        self.await_status(0, "the shards are not split", |status| {
+            // And the meta group.
+            status["shards"].as_array().unwrap().len() == count + 1
+        });
     }
 
     /// Waits until each shard has a leader, and the numbers of shards that the nodes lead differ by
@@ -117,7 +126,10 @@ fn has_all_copies(status: &serde_json::Value) -> bool {
         let copies = &shard["copies"];
         let wanted = copies["wanted"].as_u64().unwrap() as usize;
         let live = copies["live"].as_array().unwrap().len();
-        live >= wanted.min(most) && copies["missing"].as_array().unwrap().is_empty()
+        // Only a leader reports copies that are silent or behind.
+        !shard["leader"].is_null()
+            && live >= wanted.min(most)
+            && copies["missing"].as_array().unwrap().is_empty()
     };
     let shards = status["shards"].as_array().unwrap();
     status["state"] != "down" && status["moves"] == 0 && shards.iter().all(is_whole)
