@@ -16,6 +16,8 @@ use crate::runtime::Moment;
 /// A measurement ends after this many effects, or after this time.
 const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
+/// What was reported during a longer step stays valid until the next measurement.
+const LONG_STEP: Duration = Duration::from_secs(1);
 /// Further small entries are counted together: a follower that catches up may store millions.
 const SINGLE_ENTRIES: usize = 4096;
 /// The effects of one step. If the disk suddenly matters, a longer step would hide that for long.
@@ -45,6 +47,13 @@ struct Stored {
 struct Sample {
     effects: u64,
     time: Duration,
+}
+
+impl Sample {
+    /// A cautious value: a few slow effects say little about the others.
+    fn least_effect_time(self) -> Duration {
+        self.time.div_f64(self.effects.max(SAMPLE_EFFECTS) as f64)
+    }
 }
 
 /// The entries that a replica has not applied, and its speed.
@@ -102,14 +111,25 @@ impl BacklogMeter {
 
     pub fn end_step(&mut self, last: EntryIndex, now: Moment) {
         let applied = self.entries.partition_point(|entry| entry.index <= last);
-        self.effects -= self.entries.drain(..applied).map(|entry| entry.effects).sum::<u64>();
-        self.sample.time += now - self.applying_since.take().unwrap_or(now);
+        let step = Sample {
+            effects: self.entries.drain(..applied).map(|entry| entry.effects).sum(),
+            time: now - self.applying_since.take().unwrap_or(now),
+        };
+        self.effects -= step.effects;
+        self.sample.time += step.time;
+        if step.time >= SAMPLE_TIME {
+            // Earlier fast steps would hide that the disk has become slow.
+            self.sample = step;
+        }
         let Sample { effects, time } = self.sample;
         // A low speed slows writes down, so a few fast effects must be able to correct it.
         let enough = self.effects_in_sample_time().clamp(1, SAMPLE_EFFECTS);
         if effects >= enough || time >= SAMPLE_TIME {
             self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];
             self.sample = Sample::default();
+        }
+        if step.time > LONG_STEP && self.effects > 0 {
+            self.effect_times[1] = self.effect_times[1].max(step.least_effect_time());
         }
     }
 
@@ -121,7 +141,7 @@ impl BacklogMeter {
     /// `None` if the replica keeps up easily.
     pub fn estimate(&self, now: Moment) -> Option<Backlog> {
         let running = self.sample.time + (now - self.applying_since.unwrap_or(now));
-        let at_least = running.div_f64(self.sample.effects.max(SAMPLE_EFFECTS) as f64);
+        let at_least = Sample { time: running, ..self.sample }.least_effect_time();
         // One slow sample may come from a pause of the process.
         let effect_time = self.effect_times[0].min(self.effect_times[1]).max(at_least);
         // A step that does not end is a backlog too, however few effects it has.
@@ -161,6 +181,25 @@ mod tests {
         }
         meter.truncate_after(Some(EntryIndex(1)));
         assert_eq!(meter.estimate(now).unwrap().time, Duration::ZERO);
+    }
+
+    #[test]
+    fn earlier_fast_steps_do_not_hide_a_disk_that_has_become_slow() {
+        // The effects and milliseconds of each step.
+        for steps in [[(100, 0), (8, 250), (16, 500)], [(128, 0), (128, 0), (128, 4000)]] {
+            let mut meter = BacklogMeter::default();
+            let mut now = Moment::now();
+            for (index, (effects, _)) in (0..).zip(steps) {
+                meter.push_entry(EntryIndex(index), effects, now);
+            }
+            meter.push_entry(EntryIndex(3), 300, now);
+            for (index, (_, millis)) in (0..).zip(steps) {
+                meter.begin_step(EntryIndex(index), now);
+                now = now + Duration::from_millis(millis);
+                meter.end_step(EntryIndex(index), now);
+            }
+            assert_eq!(meter.estimate(now).map(|it| it.time.as_secs()), Some(9));
+        }
     }
 
     #[test]
