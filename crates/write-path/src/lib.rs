@@ -354,6 +354,8 @@ impl State {
         self.elements = UncommittedElements::default();
         self.chain = Chain { term, number: self.chain.number + 1 };
         self.chain_state = ChainState::Valid;
+        // Otherwise the first batch takes all commands that have waited for a leader.
+        self.pacing = pacing::Pacing::new(self.log.backpressure());
         Readiness::Ready
     }
 

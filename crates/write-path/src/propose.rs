@@ -44,8 +44,8 @@ impl State {
 
     /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
     #[inline]
-    pub fn is_full(&self, share: impl FnOnce() -> usize) -> bool {
-        self.is_throttled()
+    pub fn is_full(&mut self, share: impl FnOnce() -> usize) -> bool {
+        self.throttles()
             || (self.bytes_in_flight >= MAX_GATHERED_BYTES
                 && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
     }

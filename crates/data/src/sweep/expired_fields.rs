@@ -20,7 +20,7 @@ use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::changes::records;
 use crate::error::CommandError;
-use crate::sweep::lock;
+use crate::sweep::{batch_limit, lock};
 
 /// Maximum number of fields that one batch removes. They are checked while the queue is locked.
 const AT_ONCE: usize = 128;
@@ -30,10 +30,12 @@ pub(super) fn remove_some(
     data: &Data,
     id: CollectionId,
 ) -> Result<Option<Bookkeeping>, CommandError> {
+    // A field has several elements.
+    let limit = batch_limit(data, id).div_ceil(2).min(AT_ONCE);
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
     let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
     let expired = data.databases.elements().range(range).keys();
-    let expired = expired.take(AT_ONCE).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
+    let expired = expired.take(limit).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
     if expired.is_empty() {
         return Ok(None);
     }

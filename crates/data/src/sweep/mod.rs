@@ -173,6 +173,12 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
     is_free.then_some(state)
 }
 
+/// Maximum number of elements that the next batch removes: fewer under backpressure.
+fn batch_limit(data: &Data, id: CollectionId) -> usize {
+    let queue_id = data.write_queues.queue_of(&id.key(Part::Owner, &[]));
+    data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE)
+}
+
 /// Removes some elements of a deleted collection. Of another one, removes some expired fields or
 /// pending entries of removed groups.
 pub(crate) fn remove_some(
@@ -191,9 +197,10 @@ pub(crate) fn remove_some(
             None => removed_groups::remove_some(data, id),
         };
     }
+    let limit = batch_limit(data, id);
     // Read without the lock, as the records may not be in memory.
     let all = data.databases.elements().range(id.key(Part::Owner, &[])..id.end_of_all()).keys();
-    let keys = all.take(AT_ONCE).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
+    let keys = all.take(limit).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
     let Some(mut state) = lock(data, id).filter(|_| !keys.is_empty()) else { return Ok(None) };
     // A backup that is being restored may have brought the root back.
     if !is_deleted(data, &mut state, id)? {

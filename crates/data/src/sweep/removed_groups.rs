@@ -15,7 +15,7 @@ use aryavarth_values::stream::{ElementKey, REMOVED_LIST_KEYS};
 use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
-use crate::sweep::{AT_ONCE, lock};
+use crate::sweep::{batch_limit, lock};
 
 /// Removes some entries of the removed lists of a stream, if there are any. One batch removes many
 /// short lists: otherwise clients could add lists to a stream faster than batches complete, and the
@@ -27,7 +27,7 @@ pub(super) fn remove_some(
     let elements = data.databases.elements();
     let (from, to) = REMOVED_LIST_KEYS;
     // Each list, with the keys to remove.
-    let (mut found, mut room) = (Vec::new(), AT_ONCE);
+    let (mut found, mut room) = (Vec::new(), batch_limit(data, id));
     for removed in elements.range(keys_between(id, from, to)).keys() {
         let removed = removed?;
         let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
@@ -77,6 +77,7 @@ mod tests {
     use aryavarth_values::stream::{PendingList, StreamId};
 
     use super::*;
+    use crate::sweep::AT_ONCE;
     use crate::testing::{RefusingLog, data_with_log};
 
     /// Number of short lists.
