@@ -99,6 +99,11 @@ pub struct Delivery {
 pub trait NetworkModel: Send + Sync + 'static {
     fn delivery(&self, message: &SimMessage) -> Delivery;
 
+    /// Whether messages still queue on the link of this one. If not, its timeout begins.
+    fn is_narrow(&self, _message: &SimMessage) -> bool {
+        false
+    }
+
     /// Called when a message arrives.
     fn arrived(&self, message: &SimMessage);
 }
@@ -307,9 +312,14 @@ impl SimEndpoint {
                 None => waiting.notify(None),
             });
         }
-        let timeout = delivery.queued + timeout;
         if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
+            let (network, mut queued) = (self.network.clone(), delivery.queued);
             tokio::spawn(async move {
+                while !queued.is_zero() && network.0.model.is_narrow(&message) {
+                    let step = queued.min(Duration::from_secs(1));
+                    tokio::time::sleep(step).await;
+                    queued = queued.saturating_sub(step);
+                }
                 tokio::time::sleep(breaks).await;
                 waiting.notify(None);
             });

@@ -100,9 +100,19 @@ impl FaultyNetwork {
         self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
     }
 
-    /// Replaces all faults of links.
+    /// Replaces all faults of links. A link that is no longer narrow has no queue: the messages that were
+    /// in it arrive late, as those of a broken connection.
     pub fn set_faults(&self, faults: LinkFaults) {
-        self.state().faults = faults;
+        let mut state = self.state();
+        let State { last, node_locations, faults: before, .. } = &mut *state;
+        last.retain(|(from, to, _), _| {
+            let link = node_locations.of(*from).zip(node_locations.of(*to));
+            let is_narrow = |all: &LinkFaults| {
+                matches!(link.and_then(|link| all.get(&link)), Some(LinkFault::Narrow(_)))
+            };
+            !is_narrow(before) || is_narrow(&faults)
+        });
+        state.faults = faults;
     }
 }
 
@@ -177,6 +187,10 @@ impl NetworkModel for FaultyNetwork {
             delivery.stale_copies.push(state.stale_delay());
         }
         delivery
+    }
+
+    fn is_narrow(&self, message: &SimMessage) -> bool {
+        matches!(self.state().fault(message), Some(LinkFault::Narrow(_)))
     }
 
     fn arrived(&self, message: &SimMessage) {
