@@ -21,8 +21,9 @@ use super::world::World;
 /// How long the followers are slow before the failure.
 const SLOW_FOR: Duration = Duration::from_secs(6);
 const PROMISE: Duration = Duration::from_secs(5);
-/// For a graceful stop, in which the followers catch up while the clients go on.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a graceful stop, in which the followers catch up while the clients go on. That takes twice
+/// their backlog. It is below the five minutes after which a node stops anyway.
+const STOP_TIMEOUT: Duration = Duration::from_secs(280);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 
