@@ -25,13 +25,20 @@ const PROMISE: Duration = Duration::from_secs(5);
 /// their backlog. It is below the five minutes after which a node stops anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(280);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
+/// One command on a collection has up to about 64 effects. At [`EFFECT_TIME`], three of them would
+/// outlast the promise without any failure.
+const COLLECTION_EFFECT_TIME: Duration = Duration::from_millis(8);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 
 impl World {
     /// Leaves a machine off if it has failed one.
     pub(super) async fn check_failover(&mut self) -> Result<(), String> {
         self.cluster.await_leaders(self.cluster.elections()).await?;
-        let Some(victim) = slow_down_followers(&mut self.cluster) else { return Ok(()) };
+        let effect_time =
+            if self.collections.random.is_some() { COLLECTION_EFFECT_TIME } else { EFFECT_TIME };
+        let Some(victim) = slow_down_followers(&mut self.cluster, effect_time) else {
+            return Ok(());
+        };
         let was_ok = self.status_at(victim) == Some(Condition::Ok);
         let end = Instant::now() + SLOW_FOR;
         let is_early = |_: &Cluster| (Instant::now() < end).then(String::new);
@@ -82,7 +89,7 @@ impl World {
 
 /// Slows down one or all of the other machines than the leader of the first shard. Returns a machine
 /// whose failure would make them needed.
-fn slow_down_followers(cluster: &mut Cluster) -> Option<MachineId> {
+fn slow_down_followers(cluster: &mut Cluster, effect_time: Duration) -> Option<MachineId> {
     let leader = cluster.machines.values().find(|it| it.leads_any(&cluster.shards[..1]))?.id;
     let others: Vec<_> = cluster.machines.keys().copied().filter(|id| *id != leader).collect();
     let others = cluster.random.choose(others.len(), &others);
@@ -94,6 +101,6 @@ fn slow_down_followers(cluster: &mut Cluster) -> Option<MachineId> {
         1 => &others[..1],
         _ => &others[..],
     };
-    slow.iter().for_each(|id| cluster.machines[id].set_effect_time(EFFECT_TIME));
+    slow.iter().for_each(|id| cluster.machines[id].set_effect_time(effect_time));
     Some(leader)
 }
