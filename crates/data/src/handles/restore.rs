@@ -79,8 +79,8 @@ fn decode(
             (most, needed) = ((cx.data().memory.for_input() as usize).max(most + 1), 0);
             continue;
         }
-        // The checksum is right, so the Redis that wrote the payload would read it.
-        if let Err(error @ (DumpError::Memory | DumpError::Format)) = &decoded {
+        // The Redis that wrote the payload would read it.
+        if let Err(error @ (DumpError::Memory | DumpError::Unsupported)) = &decoded {
             return Err(CommandError::because(error).into_limit());
         }
         let (mut object, clock) =

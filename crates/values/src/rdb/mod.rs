@@ -60,9 +60,12 @@ pub enum DumpError {
     /// The payload is truncated, corrupt, or of a newer version.
     #[error("DUMP payload version or checksum are wrong")]
     VersionOrChecksum,
-    /// The checksum matches, but the value is malformed, too long, or of an unknown type.
+    /// The checksum matches, but the value is malformed.
     #[error("Bad data format")]
     Format,
+    /// Redis may read the value, but it is too long for this server, or of a type that it lacks.
+    #[error("Bad data format")]
+    Unsupported,
     /// Other clients use the memory that the value needs, or it needs more than all of them may.
     #[error("The value needs more memory than is left for clients (maxmemory-clients)")]
     Memory,
@@ -116,8 +119,12 @@ fn value<'a>(
     let (number, value) = body.split_first().ok_or(DumpError::Format)?;
     let kind = Dialect::of_version(version).kind(*number).ok_or(DumpError::Format)?;
     let mut reader = reader(value);
+    // Only the module that has written a value knows whether it is malformed.
+    let may_be_unknown =
+        kind == read::kind::MODULE || (*number > read::kind::STREAM_5 && version >= NEWEST_VERSION);
     read::object(kind, &mut reader).ok_or_else(|| match reader.lacks_memory() {
         true => DumpError::Memory,
+        false if may_be_unknown || reader.is_too_long() => DumpError::Unsupported,
         false => DumpError::Format,
     })
 }

@@ -74,13 +74,21 @@ pub(super) struct Reader<'a> {
     lacks_memory: bool,
     /// Maximum total length of the next strings, in bytes.
     left: usize,
+    is_too_long: bool,
 }
 
 impl<'a> Reader<'a> {
     /// All strings together may have `longest` bytes.
     pub(super) fn new(bytes: &'a [u8], longest: usize) -> Reader<'a> {
         let memory = usize::MAX;
-        Reader { rest: bytes, take_memory: None, memory, lacks_memory: false, left: longest }
+        Reader {
+            rest: bytes,
+            take_memory: None,
+            memory,
+            lacks_memory: false,
+            left: longest,
+            is_too_long: false,
+        }
     }
 
     /// As [`new`](Reader::new). Repetitions are compressed well, so a short payload can need much
@@ -114,6 +122,11 @@ impl<'a> Reader<'a> {
     /// Whether the payload was not read because there was not enough memory.
     pub(super) fn lacks_memory(&self) -> bool {
         self.lacks_memory
+    }
+
+    /// Whether the payload was not read because its strings exceed the limit.
+    pub(super) fn is_too_long(&self) -> bool {
+        self.is_too_long
     }
 
     pub(super) fn rest(&self) -> &'a [u8] {
@@ -171,6 +184,7 @@ impl<'a> Reader<'a> {
                 let length = usize::try_from(self.length()?).ok()?;
                 let packed = self.take(packed)?;
                 if length > self.left {
+                    self.is_too_long = length <= lzf::longest(packed);
                     return None;
                 }
                 self.charge(length.min(lzf::longest(packed)))?;
@@ -183,6 +197,7 @@ impl<'a> Reader<'a> {
                 Cow::Borrowed(self.take(length)?)
             }
         };
+        self.is_too_long = value.len() > self.left;
         self.left = self.left.checked_sub(value.len())?;
         self.charge(value.len())?;
         Some(value)

@@ -92,8 +92,12 @@ fn writes_as_redis_but_for_version_and_compression() {
 
 #[test]
 fn unknown_types_are_refused() {
-    for kind in [6, 7, 8, 28, 128, 255] {
+    for kind in [6, 8, 28, 128, 255] {
         assert_eq!(decode(&sealed(&[kind, 1, b'a'], 11), LONGEST), Err(DumpError::Format));
+    }
+    for kind in [7, 28] {
+        let payload = sealed(&[kind, 1, b'a'], NEWEST_VERSION);
+        assert_eq!(decode(&payload, LONGEST), Err(DumpError::Unsupported));
     }
 }
 
@@ -145,10 +149,10 @@ fn bodies() {
 #[test]
 fn longest() {
     assert!(decode(&encode_string(b"12345x"), 6).is_ok());
-    assert_eq!(decode(&encode_string(b"12345x"), 5), Err(DumpError::Format));
+    assert_eq!(decode(&encode_string(b"12345x"), 5), Err(DumpError::Unsupported));
     let packed = from_hex("00c30940c8016161e0bb000161610a001f99f72e01b20de3");
     assert!(decode(&packed, 200).is_ok());
-    assert_eq!(decode(&packed, 199), Err(DumpError::Format));
+    assert_eq!(decode(&packed, 199), Err(DumpError::Unsupported));
 }
 
 proptest! {
