@@ -7,6 +7,9 @@ use aryavarth_cluster::clock;
 use aryavarth_connections::session::staging::Staging;
 use parking_lot::Mutex;
 
+/// The text of the mark of a replacement: its header and its catalog.
+pub(crate) type MarkParts = (String, Arc<String>);
+
 /// What clients may do with the data during a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
@@ -34,7 +37,7 @@ pub struct Loading {
     /// The replacement whose data this server loads.
     claimed: Mutex<Weak<Staging>>,
     /// The mark of a replacement in the store of a single server.
-    pub stored_mark: Mutex<Option<String>>,
+    pub stored_mark: Mutex<Option<MarkParts>>,
 }
 
 impl Loading {

@@ -9,8 +9,8 @@ pub const PREFIX: &[u8] = b"\0aryavarth\0";
 pub const FUNCTIONS: &[u8] = b"\0aryavarth\0functions";
 /// The setting of the topology with the catalog of a cluster.
 pub const FUNCTIONS_SETTING: &str = "functions";
-/// The start of a library that stands for the definition of a search index in the RDB format.
-pub const INDEX_LIBRARY: &str = "#!lua name=aryavarth_index_";
+/// The start of the name of a library that stands for a search index in the RDB format.
+pub const INDEX_LIBRARY: &str = "aryavarth_index_";
 /// The setting of the topology with the Redis that a cluster follows.
 pub const REPLICA_OF_SETTING: &str = "replica-of";
 /// The state of a replacement of all data on a single server. It is in the staged twin of database 0.

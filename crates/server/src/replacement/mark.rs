@@ -16,11 +16,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ENDED;
-use crate::loading::{Access, Loading};
+use crate::loading::{Access, Loading, MarkParts};
 use crate::server::Server;
 use crate::topology_settings;
 
 pub(super) use aryavarth_topology::replacement::Phase;
+
+const CORRUPT: CommandError = CommandError::text("ERR its mark is corrupt");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -28,21 +30,35 @@ pub(super) struct Mark {
     pub phase: Phase,
     /// The node that loads the new data; 0 on a single server.
     pub owner: NodeId,
-    /// From the commit on: the stored form of the new catalog.
-    pub catalog: Vec<u8>,
+    /// From the commit on: the stored form of the new catalog, in Base64. It may be long and the mark is
+    /// checked often, so copies share it.
+    catalog: Arc<String>,
 }
 
 impl Mark {
     pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
-        Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Vec::new() }
+        Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Arc::default() }
     }
 
     /// The mark as far as this node knows it. `None` unless a replacement is running.
     pub fn current(cluster: Option<&Clustered>, loading: &Loading) -> Option<Mark> {
-        Mark::parse(&match cluster {
-            Some(cluster) => topology_settings::get(cluster, REPLACEMENT_SETTING)?,
-            None => loading.stored_mark.lock().clone()?,
-        })
+        match cluster {
+            Some(cluster) => Mark::parse(&topology_settings::get(cluster, REPLACEMENT_SETTING)?),
+            None => Mark::of_parts(loading.stored_mark.lock().clone()?),
+        }
+    }
+
+    pub fn in_phase(&self, phase: Phase) -> Mark {
+        Mark { phase, ..self.clone() }
+    }
+
+    pub fn with_catalog(self, stored: &[u8]) -> Mark {
+        Mark { catalog: Arc::new(BASE64.encode(stored)), ..self }
+    }
+
+    /// The stored form of the new catalog.
+    pub fn catalog(&self) -> Result<Vec<u8>, CommandError> {
+        BASE64.decode(self.catalog.as_bytes()).map_err(|_| CORRUPT)
     }
 
     /// Names this phase of this replacement.
@@ -51,16 +67,26 @@ impl Mark {
     }
 
     pub fn text(&self) -> String {
-        format!("{} {} {}", self.name(), self.owner.0, BASE64.encode(&self.catalog))
+        let (header, catalog) = self.to_parts();
+        format!("{header} {catalog}")
+    }
+
+    fn to_parts(&self) -> MarkParts {
+        (format!("{} {}", self.name(), self.owner.0), Arc::clone(&self.catalog))
     }
 
     fn parse(text: &str) -> Option<Mark> {
-        let mut words = text.split(' ').skip(1);
+        let (header, catalog) = text.rsplit_once(' ')?;
+        Mark::of_parts((header.to_owned(), Arc::new(catalog.to_owned())))
+    }
+
+    fn of_parts((header, catalog): MarkParts) -> Option<Mark> {
+        let mut words = header.split(' ').skip(1);
         Some(Mark {
-            phase: Phase::of_mark(text.as_bytes())?,
+            phase: Phase::of_mark(header.as_bytes())?,
             id: words.next()?.parse().ok()?,
             owner: NodeId(words.next()?.parse().ok()?),
-            catalog: BASE64.decode(words.next()?).ok()?,
+            catalog,
         })
     }
 }
@@ -78,12 +104,12 @@ pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
             let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
-            mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
+            mark.filter(|mark| mark.catalog().is_ok()).ok_or(CORRUPT)?
         }
         None if data.databases().all_staged().is_empty() => return Ok(()),
-        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Vec::new() },
+        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Arc::default() },
     };
-    *loading.stored_mark.lock() = Some(mark.text());
+    *loading.stored_mark.lock() = Some(mark.to_parts());
     Ok(())
 }
 
@@ -116,9 +142,11 @@ pub(super) fn replace(
     old: Option<&Mark>,
     new: Option<&Mark>,
 ) -> CommandResult {
-    let (old, new) = (old.map(Mark::text), new.map(Mark::text));
     match &server.cluster {
-        Some(cluster) => topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?,
+        Some(cluster) => {
+            let (old, new) = (old.map(Mark::text), new.map(Mark::text));
+            topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?;
+        }
         None => replace_stored(&server.data, &server.loading, old, new)?,
     }
     observe(server);
@@ -128,24 +156,22 @@ pub(super) fn replace(
 fn replace_stored(
     data: &Data,
     loading: &Loading,
-    old: Option<String>,
-    new: Option<String>,
+    old: Option<&Mark>,
+    new: Option<&Mark>,
 ) -> CommandResult {
     // The lock of the keys orders the writers of the mark.
     data.exclusively(|| {
-        if *loading.stored_mark.lock() != old {
+        if Mark::current(None, loading).as_ref() != old {
             return Err(ENDED);
         }
         let mut batch = WriteBatch::new();
         batch.in_keyspace(Database::FIRST.staged().keyspace_number());
-        let is_committed =
-            |text: &&String| Mark::parse(text).is_some_and(|it| it.phase.is_committed());
-        match new.as_ref().filter(is_committed) {
-            Some(text) => batch.set(REPLACEMENT, text),
+        match new.filter(|mark| mark.phase.is_committed()) {
+            Some(mark) => batch.set(REPLACEMENT, mark.text()),
             None => batch.remove(REPLACEMENT),
         };
         data.commit_locked(batch, Vec::new())?;
-        *loading.stored_mark.lock() = new;
+        *loading.stored_mark.lock() = new.map(Mark::to_parts);
         Ok(())
     })?;
     Ok(data.sync()?)
@@ -174,12 +200,16 @@ mod tests {
 
     #[test]
     fn a_mark_is_read_as_it_was_written() {
-        for (phase, catalog) in Phase::ALL.into_iter().zip([vec![], vec![0, 1]].iter().cycle()) {
-            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), catalog: catalog.clone() };
+        for (phase, catalog) in Phase::ALL.into_iter().zip([vec![], vec![0_u8, 1]].iter().cycle()) {
+            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), catalog: Arc::default() };
+            let mark = mark.with_catalog(catalog);
+            assert_eq!(&mark.catalog().unwrap(), catalog);
+            assert!(Arc::ptr_eq(&Mark::of_parts(mark.to_parts()).unwrap().catalog, &mark.catalog));
             assert_eq!(Mark::parse(&mark.text()), Some(mark));
         }
-        for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 ", "moving 1 2 !"] {
+        for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 "] {
             assert_eq!(Mark::parse(text), None, "{text:?}");
         }
+        assert!(Mark::parse("moving 1 2 !").unwrap().catalog().is_err());
     }
 }

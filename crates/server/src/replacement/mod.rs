@@ -122,7 +122,7 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     }
     let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
     let catalog = compile(&server.config, staging)?.to_stored()?;
-    let new = Mark { phase: Phase::Removing, catalog, ..old.clone() };
+    let new = old.in_phase(Phase::Removing).with_catalog(&catalog);
     if server.cluster.is_some() && new.text().len() > MAX_SETTING_VALUE {
         return Err(CommandError::text(
             "ERR the functions and indexes of the new data are too long for a cluster",

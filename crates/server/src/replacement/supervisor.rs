@@ -84,14 +84,14 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
             step::run_everywhere(server, mark)?;
             server.catalog.change(&server.data, &server.primary, |catalog| {
                 mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
-                *catalog = Catalog::of_stored(&server.config, &mark.catalog)?;
+                *catalog = Catalog::of_stored(&server.config, &mark.catalog()?)?;
                 Ok(())
             })?;
             tracing::info!(seconds = server.loading.seconds(), "data replaced");
             None
         }
     };
-    mark::replace(server, Some(mark), next.map(|phase| Mark { phase, ..mark.clone() }).as_ref())
+    mark::replace(server, Some(mark), next.map(|phase| mark.in_phase(phase)).as_ref())
 }
 
 fn runs_steps(cluster: Option<&Clustered>) -> bool {

@@ -68,7 +68,7 @@ impl Libraries {
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
         // An RDB file would have two libraries of one name, and Redis would not load it.
-        if format!("#!lua name={name}").starts_with(INDEX_LIBRARY) {
+        if name.starts_with(INDEX_LIBRARY) {
             return Err(CommandError::text("ERR the definition of an index is malformed"));
         }
         let old = self.loaded.remove(&name);

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::catalog::{Entry, IndexEntry};
 
+const HEADER: &str = "#!lua name=";
 const ALIASES: &str = "local aliases = ";
 const COMMAND: &str = "local command = ";
 /// No definition has a longer library, even with all aliases and only escaped bytes.
@@ -37,7 +38,7 @@ pub(super) fn library_of(entry: &Entry) -> Cow<'_, [u8]> {
     let words = index.words.iter().map(Vec::as_slice);
     let command = list([b"FT.CREATE", &*index.name].into_iter().chain(words));
     let code = format!(
-        "{INDEX_LIBRARY}{hash}\n\
+        "{HEADER}{INDEX_LIBRARY}{hash}\n\
          -- A search index of Aryavarth. The function returns the command that creates it, and its aliases.\n\
          {ALIASES}{aliases}\n\
          {COMMAND}{command}\n\
@@ -48,6 +49,7 @@ pub(super) fn library_of(entry: &Entry) -> Cow<'_, [u8]> {
 }
 
 fn read_index(code: &[u8]) -> Option<IndexEntry> {
+    let code = code.strip_prefix(HEADER.as_bytes())?;
     let code = code.strip_prefix(INDEX_LIBRARY.as_bytes()).filter(|it| it.len() <= LONGEST)?;
     let strings = |start: &str| {
         let mut lines = str::from_utf8(code).ok()?.lines();
