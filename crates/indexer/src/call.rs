@@ -64,6 +64,7 @@ impl Call {
             ),
             charge: RefCell::new(data.charge(self.sender)),
             is_lost: Cell::new(false),
+            failed_read: Cell::new(None),
         })
     }
 }
@@ -80,6 +81,8 @@ pub struct Running<'c> {
     charge: RefCell<Charge<'c>>,
     /// Whether the replica could not be read, as while it receives a snapshot.
     is_lost: Cell<bool>,
+    /// Why a document could not be read. The search passes on only the text of that error.
+    failed_read: Cell<Option<IndexerError>>,
 }
 
 impl Running<'_> {
@@ -105,7 +108,9 @@ impl Running<'_> {
             .read(self)
             .map_err(|it| if self.is_lost.get() { LOST } else { command_error(it) })?;
         let host = Documents { running: self, moment: Some((&reading.moment, &live)) };
-        search(reading.index(), &host).map_err(command_error)
+        search(reading.index(), &host).map_err(|it| {
+            command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it)))
+        })
     }
 
     /// For work on results, which reads no documents.
@@ -178,7 +183,11 @@ impl Host for Documents<'_, '_> {
         // The search charges for what it keeps.
         let mut copy = self.running.background.data.charge(self.running.call.sender);
         let stored = moment.document(key, live.schema.source, wanted, &mut |it| copy.take(it));
-        let stored = stored.map_err(|error| SearchError::Host(error.to_string()))?;
+        let stored = stored.map_err(|error| {
+            let text = error.to_string();
+            self.running.failed_read.set(Some(error));
+            SearchError::Host(text)
+        })?;
         stored.map(|it| it.content.ok_or_else(no_memory)).transpose()
     }
 

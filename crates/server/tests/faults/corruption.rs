@@ -74,3 +74,18 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     assert_eq!(code(&run(&mut client, "HDEL h a").unwrap_err()), "IOERR");
     assert_eq!(run(&mut client, "HGET h a").unwrap(), Value::BulkString(b"1".to_vec()));
 }
+
+#[test]
+fn a_corrupt_document_does_not_abort_a_transaction_that_only_reads() {
+    let disk = SimDisk::new();
+    let machine = Machine::start(&disk, Durability::Always);
+    let mut client = machine.client();
+    for line in
+        ["HSET a t 7300412", "FT.CREATE i SCHEMA t TAG", "FT.SEARCH i *", "MULTI", "FT.SEARCH i *"]
+    {
+        run(&mut client, line).unwrap();
+    }
+    corrupt(&disk, b"7300412");
+    let reply = format!("{:?}", run(&mut client, "EXEC"));
+    assert!(reply.contains("corruption in ") && !reply.contains("discarded"), "{reply}");
+}

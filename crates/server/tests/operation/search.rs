@@ -136,6 +136,12 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
     assert_eq!(ask(client, "EXISTS before"), ask(client, "EXISTS never-written"));
 
+    // With 200 ms of its own, each short search would succeed.
+    let script = "while true do redis.call('FT.SEARCH', 'i', 'x z', 'SLOP', 0, 'TIMEOUT', 0) end";
+    run(client, "MULTI");
+    assert!(!client.ask(&["EVAL", script, "0"]).unwrap().has_error());
+    assert_error(&ask(client, "EXEC"), "Timeout");
+
     let errors = ask(client, "INFO errorstats");
     let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();
     clients.iter_mut().for_each(|it| it.send(&endless).unwrap());
