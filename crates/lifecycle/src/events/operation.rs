@@ -4,7 +4,7 @@ use aryavarth_resp::Value;
 
 use crate::client::{Client, call, text, words};
 use crate::contents::Contents;
-use crate::failure::Result;
+use crate::failure::{Result, fault};
 use crate::script::halves;
 use crate::site::Endpoint;
 use crate::world::World;
@@ -18,8 +18,21 @@ pub fn restart(world: &mut World<'_>, lines: &[String]) -> Result {
 /// Each durability keeps acknowledged writes when only the process dies.
 pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
+    undo_at_limit(world)?;
     world.site.kill();
     world.site.start()
+}
+
+/// Sends a transaction that exceeds a limit. The model does not get it, so a remaining write is a difference.
+fn undo_at_limit(world: &World<'_>) -> Result {
+    let too_long = format!("SET {{a}}{} 1", "k".repeat(70_000));
+    let lines = ["MULTI", "RPUSH {a}undone 1", too_long.as_str(), "EXEC"];
+    let replies = world.site.endpoint().connect()?.pipeline(&lines.map(words))?;
+    let reply = text(&replies[3]);
+    if reply.starts_with("EXECABORT") && reply.contains("max-key-length") {
+        return Ok(());
+    }
+    fault(format!("a transaction beyond a limit was not undone: {reply}"))
 }
 
 /// Kills a leader, writes without it, and starts it again.
@@ -84,6 +97,7 @@ pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
     let mut source = world.site.endpoint().connect()?;
     let mut position = text(source.call("CHANGES $")?.field("position"));
     world.write(lines)?;
+    undo_at_limit(world)?;
     let mut commands = Vec::new();
     loop {
         let page = source.call(&format!("CHANGES {position}"))?;
