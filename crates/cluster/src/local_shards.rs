@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth_replication::{Group, Lease, RecordsLock, Role};
+use aryavarth_replication::{Group, Lease, RecordsLock, Role, Signal};
 use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot};
 use parking_lot::RwLock;
 
@@ -44,6 +44,8 @@ pub struct LocalShard {
     fresh: RwLock<Option<Fresh>>,
     /// The term in which this node has taken over the shard (`leadership/time_marks.rs`).
     ready: AtomicU64,
+    /// Shared by all shards.
+    route_changes: Arc<Signal>,
 }
 
 /// This replica has everything that the leader had acknowledged at `as_of`, unless it received a
@@ -65,7 +67,11 @@ impl LocalShard {
     /// Sets or removes the group. A new group may lack data that the old one had.
     pub fn set_group(&self, group: Option<Group>) {
         *self.fresh.write() = None;
+        if let Some(group) = &group {
+            group.announce_leases_to(Arc::clone(&self.route_changes));
+        }
         *self.group.write() = group;
+        self.route_changes.announce();
     }
 
     pub fn authority(&self) -> Authority {
@@ -120,7 +126,9 @@ impl LocalShard {
 
     /// Records that this node may answer as the leader in `term`.
     pub fn note_ready(&self, term: u64) {
-        self.ready.store(term, Ordering::Release);
+        if self.ready.swap(term, Ordering::Release) != term {
+            self.route_changes.announce();
+        }
     }
 
     /// Whether this node has taken over the shard in the current term. It may have no lease at the
@@ -166,7 +174,10 @@ impl LocalShard {
     }
 
     pub(crate) fn note_difference(&self, difference: Option<Difference>) {
-        self.odd.store(difference == Some(Difference::Odd), Ordering::Release);
+        let is_odd = difference == Some(Difference::Odd);
+        if self.odd.swap(is_odd, Ordering::Release) != is_odd {
+            self.route_changes.announce();
+        }
     }
 
     /// Whether a snapshot is being received.
@@ -193,6 +204,7 @@ impl LocalShard {
 
     pub fn open(&self) {
         self.closed.fetch_sub(1, Ordering::Release);
+        self.route_changes.announce();
     }
 
     /// Whether nothing may be answered or proposed.
@@ -208,6 +220,7 @@ impl LocalShard {
 
     pub fn unbar(&self) {
         self.barred.store(false, Ordering::SeqCst);
+        self.route_changes.announce();
     }
 }
 
@@ -224,7 +237,9 @@ pub struct LocalShards {
 
 impl Default for LocalShards {
     fn default() -> LocalShards {
-        let shards = (0..=ShardCount::MAX.get()).map(|_| LocalShard::default()).collect();
+        let signal = Arc::new(Signal::default());
+        let shard = || LocalShard { route_changes: Arc::clone(&signal), ..LocalShard::default() };
+        let shards = (0..=ShardCount::MAX.get()).map(|_| shard()).collect();
         let commands = (0..=ShardCount::MAX.get()).map(|_| AtomicU64::new(0)).collect();
         LocalShards { shards, slots: Arc::default(), commands }
     }
@@ -236,6 +251,11 @@ impl LocalShards {
     #[inline]
     pub fn of(&self, shard: ShardId) -> &LocalShard {
         &self.shards[usize::from(shard.0)]
+    }
+
+    /// Announces the changes after which a request that waits for a leader may have a route.
+    pub fn route_changes(&self) -> &Arc<Signal> {
+        &self.of(META_GROUP).route_changes
     }
 
     /// Which shard owns each slot.
@@ -279,6 +299,27 @@ impl LocalShards {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_end_of_a_wait_for_a_shard_is_announced() {
+        let shards = LocalShards::default();
+        let local = shards.of(ShardId(2));
+        local.close();
+        local.bar();
+        local.note_difference(Some(Difference::Odd));
+        let ends: [fn(&LocalShard); 5] = [
+            LocalShard::open,
+            LocalShard::unbar,
+            |it| it.note_ready(1),
+            |it| it.note_difference(None),
+            |it| it.set_group(None),
+        ];
+        for end in ends {
+            let seen = shards.route_changes().count();
+            end(local);
+            assert!(shards.route_changes().has_changed(seen));
+        }
+    }
 
     #[test]
     fn a_replica_that_is_rebuilt_is_not_fresh() {

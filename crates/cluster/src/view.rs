@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use aryavarth_replication::Signal;
 use aryavarth_topology::{Address, NodeId, Outage, Reachability, RedisView, ShardId, Topology};
 use parking_lot::RwLock;
 
@@ -63,14 +64,24 @@ impl ClusterView {
 pub struct Views {
     newest: RwLock<Arc<ClusterView>>,
     pub sentinels: SentinelAddresses,
+    route_changes: Arc<Signal>,
 }
 
 impl Views {
+    pub fn new(route_changes: &Arc<Signal>) -> Views {
+        Views { route_changes: Arc::clone(route_changes), ..Views::default() }
+    }
+
+    pub(crate) fn announce_route_change(&self) {
+        self.route_changes.announce();
+    }
+
     pub fn newest(&self) -> Arc<ClusterView> {
         Arc::clone(&self.newest.read())
     }
 
     pub fn publish(&self, view: ClusterView) {
         *self.newest.write() = Arc::new(view);
+        self.announce_route_change();
     }
 }

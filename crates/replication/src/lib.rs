@@ -42,6 +42,7 @@ mod node;
 mod raft;
 mod runtime;
 mod security;
+mod signal;
 mod snapshot;
 
 mod proto {
@@ -74,6 +75,7 @@ pub use runtime::{Moment, blocking, in_place};
 pub use security::handshake::Secret;
 pub use security::identity::{ClusterId, Identity, Incarnation, NodeId, Refusal, Roster};
 pub use security::tls::{Certificates, Tls};
+pub use signal::Signal;
 pub use snapshot::progress::SnapshotProgress;
 pub use snapshot::throttle::Urgency;
 pub use store::{NodeStore, ShardData, ShardInstall};

@@ -34,7 +34,7 @@ use crate::dispatch::node_host::ServerHost;
 use crate::error::{Error, Result};
 use crate::server::Server;
 use crate::server::build::{Parts, build};
-use crate::startup::clustered::{complete_batches, create_write_queues};
+use crate::startup::clustered::{complete_batches, create_write_queues, wake_on_route_changes};
 use crate::worker::serve_simulated;
 
 /// The parameters of a simulated server.
@@ -104,7 +104,8 @@ impl SimServer {
         };
         let store = open_or_replace(&options, config.on_damage, store, &start).await?;
         let tls = Tls::new(tls::load(&config)?);
-        let (shards, views) = (Arc::new(LocalShards::default()), Arc::new(Views::default()));
+        let shards = Arc::new(LocalShards::default());
+        let views = Arc::new(Views::new(shards.route_changes()));
         let log_metrics = Arc::new(LogMetrics::default());
         let (write_queues, completion_task) =
             create_write_queues(options.mode, &shards, &log_metrics);
@@ -127,6 +128,7 @@ impl SimServer {
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
         machine.spawn(complete_batches(completion_task, &server.data, &server.workers));
+        wake_on_route_changes(&shards, &server.workers);
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
         let host = Arc::new(ServerHost(Arc::downgrade(&server)));

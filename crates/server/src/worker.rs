@@ -75,6 +75,7 @@ use self::deliver::Deliveries;
 use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
+use crate::dispatch::Obstacle;
 use crate::error::{Error, Result};
 use crate::jobs::Fetches;
 use crate::run::Turn;
@@ -216,9 +217,11 @@ impl Worker {
         }
         let now = clock::monotonic();
         let until = |token: &usize| match slab.get(*token).map(|c| c.blocked_on) {
-            Some(BlockedOn::Until(moment) | BlockedOn::Pause(moment)) => {
-                Some(moment.saturating_sub(now))
-            }
+            Some(
+                BlockedOn::Until(moment)
+                | BlockedOn::Pause(moment)
+                | BlockedOn::Obstacle(Obstacle::NoRoute { until: moment, .. }),
+            ) => Some(moment.saturating_sub(now)),
             _ => None,
         };
         let key_deadline = key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));

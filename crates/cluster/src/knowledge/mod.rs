@@ -138,6 +138,11 @@ impl Knowledge {
         }
     }
 
+    /// Wakes the requests that wait for a leader.
+    pub(crate) fn announce_route_change(&self) {
+        self.views.announce_route_change();
+    }
+
     /// Publishes what is known, for clients.
     pub(crate) fn publish(&self, known: &Known) {
         self.views.publish(ClusterView {

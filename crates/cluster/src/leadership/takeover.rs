@@ -70,6 +70,7 @@ impl LeaderWatcher {
                 let now = leadership.borrow_and_update();
                 (now.term.0, now.leader.as_ref().map(|leader| leader.node), now.ready)
             };
+            self.knowledge.announce_route_change();
             if seen.replace((term, leader)) != Some((term, leader)) {
                 let shard = group.shard();
                 match leader {

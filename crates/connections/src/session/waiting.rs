@@ -35,6 +35,8 @@ pub struct Leading {
 pub struct Waiting {
     /// When it began to wait for a leader.
     since: Option<Duration>,
+    /// The number of changes of routes at the last such wait, also of an earlier command.
+    route_changes: u32,
     /// The confirmation of the leadership that it has requested.
     confirmation: Option<Arc<Confirmation>>,
     /// Whether the command has found a large collection on a follower. It then runs again with the
@@ -76,6 +78,11 @@ impl Waiting {
     /// Begins or continues to wait for a leader. Returns how long the command has waited.
     pub fn wait_for_leader(&mut self, now: Duration) -> Duration {
         now.saturating_sub(*self.since.get_or_insert(now))
+    }
+
+    /// Records the number of changes of routes, and returns the previous one.
+    pub fn replace_route_changes(&mut self, count: u32) -> u32 {
+        std::mem::replace(&mut self.route_changes, count)
     }
 
     /// `None` unless the command waits for a leader.

@@ -13,7 +13,7 @@ use aryavarth_write_path::{BatchId, QueueId};
 
 use super::evaluate::Wait;
 use super::lock::Place;
-use super::route::{Route, RoutedRequest, wait};
+use super::route::{Route, RoutedRequest, retry_soon};
 use crate::jobs::Job;
 use crate::run::After;
 
@@ -116,9 +116,9 @@ pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadershi
         || cluster.shards.slots().splits() != leading.splits
 }
 
-/// As `wait`, for a command that was evaluated and has changed nothing.
+/// As `retry_soon`, for a command that was evaluated and has changed nothing.
 fn again(data: &Data, session: &mut Session) -> Confirmed {
-    match wait(data, session) {
+    match retry_soon(data, session) {
         Route::Later(wait) => Confirmed::Later(wait),
         _ => Confirmed::No,
     }

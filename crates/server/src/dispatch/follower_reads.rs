@@ -7,7 +7,7 @@ use aryavarth_data::ReadFrom;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::Wait;
-use super::route::{POLL_INTERVAL, Route, RoutedRequest, wait};
+use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_soon};
 
 impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.
@@ -36,7 +36,7 @@ impl RoutedRequest<'_, '_> {
         if fresh || self.session.waiting_mut().take_confirmation(shard) {
             return Route::Here(NeededLeadership::None);
         }
-        let waited = wait(&self.server.data, self.session);
+        let waited = retry_soon(&self.server.data, self.session);
         let is_hopeless = local.is_receiving() || matches!(waited, Route::Refused(_));
         if let (true, Authority::Elsewhere(node)) = (is_hopeless, local.authority()) {
             return self.moved((shard, slot), node);
@@ -50,7 +50,7 @@ impl RoutedRequest<'_, '_> {
             match catching_up.await {
                 true => confirmation.give(),
                 // A delay before the next attempt.
-                false => tokio::time::sleep(POLL_INTERVAL).await,
+                false => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
@@ -69,7 +69,7 @@ impl RoutedRequest<'_, '_> {
         if self.turn.access.records_lock.is_some() {
             return Route::Here(NeededLeadership::None);
         }
-        match (wait(&self.server.data, self.session), local.authority()) {
+        match (retry_soon(&self.server.data, self.session), local.authority()) {
             (Route::Refused(_), Authority::Elsewhere(node)) => self.moved((shard, slot), node),
             (route, _) => route,
         }

@@ -1,10 +1,11 @@
 //! What keeps a request from running on this node, and what wakes its worker.
 //!
 //! The worker asks [`Obstacle::is_gone`] before it sleeps, and the thread that ends an obstacle wakes the
-//! workers afterwards. So no wake-up is lost, and no timer is needed.
+//! workers afterwards. So no wake-up is lost, and only a deadline needs a timer.
 
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_connections::net::WorkerHandle;
 use aryavarth_data::Data;
 use aryavarth_data::eviction::limit::Storing;
@@ -24,6 +25,9 @@ pub enum Obstacle {
     Messages,
     /// The data exceeds `maxmemory`. The eviction wakes the workers when it has succeeded or failed.
     Eviction { arrived: Duration },
+    /// No leader takes the request. The node announces each change of its routes; `changes` is their
+    /// number before the request was routed. The wait ends at `until` in any case.
+    NoRoute { changes: u32, until: Duration },
 }
 
 impl Obstacle {
@@ -45,6 +49,12 @@ impl Obstacle {
             }
             Obstacle::Messages => !server.notifier.is_congested(),
             Obstacle::Eviction { arrived } => data.storing_since(arrived) != Storing::Waiting,
+            Obstacle::NoRoute { changes, until } => {
+                until <= clock::monotonic()
+                    || data
+                        .cluster()
+                        .is_none_or(|it| it.shards.route_changes().has_changed(changes))
+            }
         }
     }
 }

@@ -17,14 +17,14 @@ use aryavarth_cluster::{Clustered, clock};
 use aryavarth_connections::net::tunnel::Owner;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::Handover;
-use aryavarth_data::ReadFrom;
 use aryavarth_data::error::CommandError;
-use aryavarth_replication::{Timeout, Timing};
+use aryavarth_data::{Data, ReadFrom};
+use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
 use super::evaluate::Wait;
-use super::route::{KeyLocation, POLL_INTERVAL, Route, wait};
+use super::route::{KeyLocation, Route, await_change, wait};
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::command::connection::is_wrong_login;
@@ -179,11 +179,12 @@ impl<'s> Router<'s> {
 
 /// The route of a command that has found no leader so far. In the end, its connection is closed, so
 /// that the client looks for another node.
-pub(super) fn without_leader(timing: Timing, session: &mut Session) -> Route {
+pub(super) fn without_leader(data: &Data, session: &mut Session) -> Route {
     let now = clock::monotonic();
     let waited = session.waiting().time_without_leader(now);
-    if waited.is_some_and(|waited| waited < timing.of(LEADER_TIMEOUT)) {
-        return Route::Later(Wait::Until(now + POLL_INTERVAL));
+    let timeout = data.timing().of(LEADER_TIMEOUT);
+    if let Some(waited) = waited.filter(|waited| *waited < timeout) {
+        return await_change(data, session, timeout - waited);
     }
     session.close();
     Route::Refused(NO_LEADER)

@@ -30,6 +30,7 @@ use aryavarth_write_path::{QueueId, Readiness};
 
 use super::evaluate::{Flow, Halt, Wait};
 use super::forward::{Fanout, parts};
+use super::obstacle::Obstacle;
 use super::replicated::{self, Router};
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
@@ -39,8 +40,10 @@ use crate::server::Server;
 
 /// How long a command waits for its shard to have a leader.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// Interval between checks for a leader.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Delay after a race with a split, a new term, or the entries that a follower applies.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(2);
+/// Time alone changes some routes, as that of an isolated leader. No event announces that.
+const LONGEST_SLEEP: Duration = Duration::from_millis(100);
 
 pub(crate) enum Route {
     Here(NeededLeadership),
@@ -158,7 +161,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Route::Refused(CommandError::Retry(why))
                 if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
             {
-                replicated::without_leader(self.server.data.timing(), self.session)
+                replicated::without_leader(&self.server.data, self.session)
             }
             route => route,
         };
@@ -287,7 +290,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             return Route::Here(NeededLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return wait(&self.server.data, self.session);
+            return retry_soon(&self.server.data, self.session);
         }
         let local = cluster.shards.of(shard);
         match local.authority() {
@@ -307,9 +310,13 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     let queue_id = QueueId::of(shard);
                     // Locked first, so that a transfer cannot find the queue quiet before this write.
                     let state = self.turn.access.queue(queue_id);
-                    if local.is_closed() || state.lead(lease.term) == Readiness::Pending {
+                    if local.is_closed() {
                         self.turn.access.release_queue();
                         return wait(&self.server.data, self.session);
+                    }
+                    if state.lead(lease.term) == Readiness::Pending {
+                        self.turn.access.release_queue();
+                        return retry_soon(&self.server.data, self.session);
                     }
                 }
                 if self.server.replicated.is_none() {
@@ -391,17 +398,40 @@ fn reads_often(spec: &Registered) -> bool {
     spec.categories.contains(Categories::SCRIPTING)
 }
 
-/// Retries the command soon, or refuses it after [`LEADER_TIMEOUT`]. Refuses it at once if its
-/// transaction has failed already: otherwise each command of a pipeline would wait that long.
+/// Retries the command when a route changes, or refuses it if it has no [time left](time_left).
+#[cold]
 pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
+    match time_left(data, session) {
+        Some(left) => await_change(data, session, left),
+        None => Route::Refused(LEADERLESS),
+    }
+}
+
+/// As [`wait`], but retries after [`RETRY_DELAY`].
+pub(super) fn retry_soon(data: &Data, session: &mut Session) -> Route {
+    match time_left(data, session) {
+        Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
+        None => Route::Refused(LEADERLESS),
+    }
+}
+
+/// The rest of [`LEADER_TIMEOUT`]. A command has none if its transaction has failed already: otherwise
+/// each command of a pipeline would wait that long.
+fn time_left(data: &Data, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
-        return Route::Refused(LEADERLESS);
+        return None;
     }
-    let now = clock::monotonic();
-    match session.waiting_mut().wait_for_leader(now) < data.timing().of(LEADER_TIMEOUT) {
-        true => Route::Later(Wait::Until(now + POLL_INTERVAL)),
-        false => Route::Refused(LEADERLESS),
-    }
+    let waited = session.waiting_mut().wait_for_leader(clock::monotonic());
+    data.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
+}
+
+/// Waits for a change since the previous wait of the session, which was before this routing. That may
+/// cost one more attempt, but requests that never wait need not read the count.
+pub(super) fn await_change(data: &Data, session: &mut Session, left: Duration) -> Route {
+    let count = data.cluster().map_or(0, |cluster| cluster.shards.route_changes().count());
+    let changes = session.waiting_mut().replace_route_changes(count);
+    let until = clock::monotonic() + left.min(LONGEST_SLEEP);
+    Route::Later(Wait::Obstacle(Obstacle::NoRoute { changes, until }))
 }
 
 const CROSS_SLOT: CommandError =

@@ -7,7 +7,7 @@ use aryavarth::KvStore;
 use aryavarth_cluster::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
-use aryavarth_connections::net::Workers;
+use aryavarth_connections::net::{Message, Workers};
 use aryavarth_data::Data;
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
@@ -39,8 +39,8 @@ impl NodeBuilder {
         let clustered = Clustered {
             timing: options.timing,
             node: OnceLock::new(),
+            views: Arc::new(Views::new(shards.route_changes())),
             shards,
-            views: Arc::new(Views::default()),
             runtime: runtime.handle().clone(),
         };
         (NodeBuilder { runtime, options, store, completion_task }, write_queues, clustered)
@@ -50,6 +50,7 @@ impl NodeBuilder {
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
         self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
+        wake_on_route_changes(&cluster.shards, &server.workers);
         let parts = (self.store, Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
         let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
@@ -77,6 +78,12 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
         true => Start::Join { member: nodes.remove(0) },
         false => Start::Listed { nodes },
     })
+}
+
+pub(crate) fn wake_on_route_changes(shards: &LocalShards, workers: &Workers) {
+    let workers = workers.all().to_vec();
+    let wake = move || workers.iter().for_each(|worker| worker.send(Message::Resume));
+    shards.route_changes().wake_with(wake);
 }
 
 /// Completes batches once they are committed, and wakes the workers.

@@ -1,6 +1,7 @@
 //! Linearizable reads: by the leader's lease, by a round trip to a majority, or on a follower that
 //! has applied what the leader names.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_raft::Role;
@@ -11,6 +12,7 @@ use crate::entry_log::EntryIndex;
 use crate::error::{Error, Result};
 use crate::raft::entry::Raft;
 use crate::raft::lease::Lease;
+use crate::signal::Signal;
 
 /// How a leader ensures that a read is linearizable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,11 @@ impl Group {
     /// leaders, or has lost contact with a majority.
     pub fn lease(&self) -> Option<Lease> {
         self.0.lease.get()
+    }
+
+    /// From now on, announces each lease that follows a time without one.
+    pub fn announce_leases_to(&self, signal: Arc<Signal>) {
+        self.0.lease.announce_to(signal);
     }
 
     /// Makes reads linearizable: returns once this node has applied all writes acknowledged before

@@ -88,6 +88,7 @@ impl Carrier {
             () = self.carry(surroundings) => {}
         }
         wake(&surroundings.workers, self.link.close());
+        surroundings.leadership.shards.route_changes().announce();
     }
 
     /// Returns when another node leads, and no further reply is expected.
@@ -117,6 +118,7 @@ impl Carrier {
         let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
         *self.last_message.lock() = clock::monotonic();
         self.is_open.store(true, Ordering::Release);
+        surroundings.leadership.shards.route_changes().announce();
         while let Some(received) =
             pipe::receive(&self.link, &mut incoming, surroundings.member.timing()).await
         {

@@ -1,0 +1,68 @@
+//! Counts changes, and wakes threads that wait for the next one outside of the runtime.
+
+use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+
+/// A waiter reads the [count](Signal::count), checks its condition, and sleeps unless the count
+/// [has changed](Signal::has_changed). In this order, no wake-up is lost.
+#[derive(Default)]
+pub struct Signal {
+    count: AtomicU32,
+    is_awaited: AtomicBool,
+    wake: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl Signal {
+    /// Sets the function that wakes all waiters, once. It must not block.
+    pub fn wake_with(&self, wake: impl Fn() + Send + Sync + 'static) {
+        let _ = self.wake.set(Box::new(wake));
+    }
+
+    /// Called after a change.
+    pub fn announce(&self) {
+        self.count.fetch_add(1, SeqCst);
+        if self.is_awaited.swap(false, SeqCst)
+            && let Some(wake) = self.wake.get()
+        {
+            wake();
+        }
+    }
+
+    /// The number of changes. It wraps around.
+    pub fn count(&self) -> u32 {
+        self.count.load(SeqCst)
+    }
+
+    /// Whether the count differs from `seen`. If not, the next change wakes the waiters.
+    pub fn has_changed(&self, seen: u32) -> bool {
+        self.is_awaited.store(true, SeqCst);
+        self.count() != seen
+    }
+}
+
+impl fmt::Debug for Signal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Signal").field(&self.count()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_awaited_change_wakes() {
+        let (signal, (sender, wakes)) = (Signal::default(), std::sync::mpsc::channel());
+        signal.wake_with(move || sender.send(()).unwrap());
+        signal.announce();
+        assert_eq!(wakes.try_iter().count(), 0);
+        let seen = signal.count();
+        assert!(!signal.has_changed(seen));
+        signal.announce();
+        signal.announce();
+        assert_eq!(wakes.try_iter().count(), 1);
+        assert!(signal.has_changed(seen));
+    }
+}
