@@ -10,6 +10,7 @@ use aryavarth_connections::stats::{Awaited, Unfinished};
 use aryavarth_data::error::WRONG_LENGTH;
 use aryavarth_resp::{Reply, is_one_reply};
 
+use super::connection::BlockedOn;
 use super::deliver::release_messages;
 use super::{STEP, Worker};
 use crate::proxy::{AcceptedCall, watch};
@@ -100,6 +101,11 @@ impl Worker {
             done.reply.clear();
             let protocol = connection.session.protocol();
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
+        }
+        if connection.blocked_on == BlockedOn::Leader && done.reply.starts_with(b"-UNKNOWN ") {
+            // Consumers of queues reconnect after the loss of a server, but an error may end them.
+            connection.session.close();
+            done.reply.clear();
         }
         if is_transaction && connection.session.is_receiver() {
             self.subscription_check.add(token);
