@@ -42,8 +42,7 @@ class Application:
 
     def why_not(self, options):
         """Why it cannot run with these options, or None."""
-        unfit = options.cluster and self.note("Not in a cluster:")
-        return unfit or options.cluster and options.kill and self.note("Not in a cluster that loses nodes:")
+        return options.cluster and self.note("Not in a cluster:")
 
     @property
     def losses_per_kill(self):

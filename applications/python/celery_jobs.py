@@ -1,5 +1,4 @@
 """Celery runs 1,000 jobs with retries and delays: see harness/jobs.py."""
-# Not in a cluster that loses nodes: the run did not finish in 200 s, and the cause is unknown
 # Jobs that a killed server may cost: 3, one removed from the queue without an answer, and two that the worker was running
 
 import select
