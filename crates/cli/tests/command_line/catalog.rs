@@ -93,11 +93,15 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
 }
 
 #[test]
-fn an_invalid_definition_does_not_spoil_the_backups_of_a_server() {
+fn an_invalid_definition_does_not_spoil_a_backup() {
     let place = Place::new();
     let valid = index("a", "\"n\"");
     let invalid = index("b", "\"n\"").replace("SCHEMA", "OTHER");
     place.text(&["import", &file(&place, "all.jsonl", &(invalid + &valid))]);
+    let (restored, copy) = (Place::new(), place.path("copy").display().to_string());
+    place.run(&["backup", &copy]).success();
+    restored.run(&["restore", &copy]).success().stderr(contains("index \"b\" is invalid"));
+    assert_eq!(restored.text(&["export", "-"]), valid);
     let (_server, _, port) = serve_with(&place, &[]);
     let to = Place::new();
     at(port, &to, &["backup", "copy"]).success();

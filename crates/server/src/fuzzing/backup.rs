@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use aryavarth_backup::{Archive, Error, History, Plan, Result, Storage, Until};
+use aryavarth_resp::Decoder;
 use aryavarth_topology::Position;
 use parking_lot::Mutex;
 
@@ -54,7 +55,7 @@ pub fn backup(bytes: &[u8]) -> usize {
         // Any error is a valid outcome.
         let _ = plan.settings(&archive);
         let _ = plan.replay(&archive, &mut |entry| {
-            check_command(&entry.command)?;
+            check_command(&mut Decoder::default(), &entry.command)?;
             check_count(&entry.command, 1);
             commands += 1;
             Ok::<(), Error>(())
