@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// A visit is repeated after this time for each group. So its share of a core does not grow with the
 /// groups, and a node with few groups skips nothing.
-const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
+pub(crate) const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
 
 /// The last visit. `T` is what else the task depends on.
 pub(crate) struct IdleWatch<T>(Option<(IdlePeriod, T, Instant)>);

@@ -34,7 +34,7 @@ pub struct Idle {
 
 #[derive(Clone, Debug)]
 enum Part {
-    Leader { contacts: Box<[Contact]>, trusted_lease: Duration },
+    Leader { contacts: Box<[Contact]>, trusted_lease: Duration, promised_at: Option<Time> },
     Follower { leader: NodeId, lease: Duration, promised_at: Time },
 }
 
@@ -46,6 +46,13 @@ pub struct Contact {
     pub promised_at: Option<Time>,
     /// When the answer arrived.
     pub seen_at: Option<Time>,
+}
+
+/// The start of the promises of a majority, which includes the leader.
+fn promised_by_majority(contacts: &[Contact]) -> Option<Time> {
+    let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
+    let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
+    all().filter(|own| 2 * all().filter(|it| it >= own).count() > others + 1).max()
 }
 
 /// A heartbeat of an idle leader.
@@ -77,14 +84,10 @@ impl Idle {
 
     /// The start of this follower's promise, or of the promises of a majority to this leader.
     fn promised_at(&self) -> Option<Time> {
-        let contacts = match &self.part {
-            Part::Follower { promised_at, .. } => return Some(*promised_at),
-            Part::Leader { contacts, .. } => contacts,
-        };
-        let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
-        let others =
-            if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
-        all().filter(|own| 2 * all().filter(|it| it >= own).count() > others + 1).max()
+        match self.part {
+            Part::Follower { promised_at, .. } => Some(promised_at),
+            Part::Leader { promised_at, .. } => promised_at,
+        }
     }
 
     /// Call this in place of [`Raft::tick`]. Returns false if the member must wake.
@@ -108,7 +111,7 @@ impl Idle {
 
     /// As [`Raft::renewed`]. Returns false if the member must wake for it: a follower is back.
     pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time, now: Time) -> bool {
-        let Part::Leader { contacts, .. } = &mut self.part else { return false };
+        let Part::Leader { contacts, promised_at, .. } = &mut self.part else { return false };
         let Some(contact) = contacts.iter_mut().find(|it| it.node == follower) else {
             return false;
         };
@@ -117,6 +120,9 @@ impl Idle {
         if stays {
             contact.promised_at = contact.promised_at.max(Some(sent));
             contact.seen_at = contact.seen_at.max(Some(now));
+            if Some(sent) > *promised_at {
+                *promised_at = promised_by_majority(contacts);
+            }
         }
         stays
     }
@@ -151,8 +157,10 @@ impl<D: Clone> Raft<D> {
             promised_at: it.promised_at,
             seen_at: it.seen_at,
         };
-        let contacts = leader.followers.iter().map(contact).collect();
-        let part = Part::Leader { contacts, trusted_lease: self.timeouts.trusted_lease() };
+        let contacts: Box<[Contact]> = leader.followers.iter().map(contact).collect();
+        let promised_at = promised_by_majority(&contacts);
+        let part =
+            Part::Leader { contacts, trusted_lease: self.timeouts.trusted_lease(), promised_at };
         let mut idle = Idle { last, last_tick: self.last_tick, late_after: lease / 2, part };
         idle.tick(self.now).then_some(idle)
     }

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, lacks_majority};
 use crate::heartbeat::may_return;
+use crate::idle_watch::PAUSE_PER_GROUP;
 use crate::knowledge::last_seen::leaders;
 use crate::knowledge::{Knowledge, Known, relay, votes_in_meta};
 use crate::meta_group::MetaGroup;
@@ -77,6 +78,9 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
         return;
     }
     let now = Instant::now();
+    if known.is_still_well(now) {
+        return;
+    }
     let summary = match known.topology.as_deref() {
         None => return,
         Some(topology) if votes_in_meta(&known, knowledge.id()) => {
@@ -91,7 +95,9 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
         }
         Some(topology) => cut_off(topology),
     };
+    let is_well = summary.problems.is_empty() && summary.moves == 0 && known.leaderless.is_empty();
     set_summary(knowledge, &mut known, summary);
+    known.well_at = known.revision().filter(|_| is_well).map(|revision| (revision, now));
 }
 
 /// Publishes a summary.
@@ -103,6 +109,7 @@ pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Sum
             tracing::warn!("{what}; {action}");
         }
         known.summary = summary;
+        known.well_at = None;
         knowledge.publish(known);
     }
 }
@@ -112,8 +119,21 @@ impl Known {
         self.summarized.is_some_and(|at| at.elapsed() < self.timing.of(SUMMARY_TIMEOUT))
     }
 
+    /// Whether a new summary would repeat the last one. Only problems and moves depend on the time.
+    fn is_still_well(&self, now: Instant) -> bool {
+        let pause = PAUSE_PER_GROUP * self.leaders.len() as u32;
+        self.well_at.as_ref().is_some_and(|(revision, at)| {
+            now < *at + pause && self.revision().as_ref() == Some(revision)
+        })
+    }
+
     /// Records since when shards have had no leader.
     fn note_leaderless(&mut self, topology: &Topology, now: Instant) {
+        let revision = self.revision();
+        if revision.is_some() && revision == self.leaderless_from {
+            return;
+        }
+        self.leaderless_from = revision;
         let reachable =
             relay::heartbeats(self).into_iter().filter(|(node, _)| self.is_reachable(*node));
         let mut led = vec![false; usize::from(ShardCount::MAX.get()) + 1];

@@ -82,7 +82,14 @@ impl LastSeen {
         gap: Duration,
     ) -> Recorded {
         let before = self.nodes.get(&node).map(|record| &record.heartbeat);
-        let is_same = |it: &Heartbeat| it.run == heartbeat.run && it.health() == heartbeat.health();
+        let is_same = |it: &Heartbeat| {
+            it.run == heartbeat.run
+                && it.health() == heartbeat.health()
+                && it.stopped == heartbeat.stopped
+                && it.differences == heartbeat.differences
+                && it.cut_off_from == heartbeat.cut_off_from
+                && it.backup_problem == heartbeat.backup_problem
+        };
         if heartbeat.led_as_in.is_none() || !before.is_some_and(is_same) {
             self.revision += 1;
         }
@@ -302,6 +309,22 @@ mod tests {
         taken
             .map(|(n, (run, number))| last_seen.take(NODE, heartbeat(*run, *number), at(n), GAP))
             .collect()
+    }
+
+    #[test]
+    fn a_new_problem_changes_the_revision_without_new_reports() {
+        let revision_after = |change: fn(&mut Heartbeat)| {
+            let mut last_seen = LastSeen::default();
+            let mut next = Heartbeat { led_as_in: Some(1), ..heartbeat(1, 2) };
+            change(&mut next);
+            last_seen.take(NODE, heartbeat(1, 1), Instant::now(), GAP);
+            last_seen.take(NODE, next, Instant::now(), GAP);
+            last_seen.revision()
+        };
+        assert_eq!(revision_after(|_| {}), 1);
+        assert_eq!(revision_after(|it| it.disk_full = true), 2);
+        assert_eq!(revision_after(|it| it.cut_off_from = BTreeSet::from([2])), 2);
+        assert_eq!(revision_after(|it| it.backup_problem = Some("failed".into())), 2);
     }
 
     #[test]

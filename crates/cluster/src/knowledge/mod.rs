@@ -77,9 +77,31 @@ pub(crate) struct Known {
     pub summary: Summary,
     /// When the leader of the meta group last sent the summary.
     pub summarized: Option<Instant>,
+    /// What `leaderless` was computed from.
+    pub leaderless_from: Option<Revision>,
+    /// What this node's last summary was computed from, and when, if all was well.
+    pub well_at: Option<(Revision, Instant)>,
+}
+
+/// Stays equal while the topology, the reports and the reachable nodes do.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Revision {
+    epoch: u64,
+    reports: u64,
+    nodes: BTreeMap<NodeId, Reachability>,
 }
 
 impl Known {
+    /// `None` while heartbeats are relayed: their changes are not counted.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        let epoch = self.topology.as_ref()?.epoch().0;
+        self.relayed.is_empty().then(|| Revision {
+            epoch,
+            reports: self.last_seen.revision(),
+            nodes: self.node_reachability.clone(),
+        })
+    }
+
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }

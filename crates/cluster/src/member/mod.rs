@@ -284,7 +284,7 @@ impl Member {
         spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
         spawn(ReplicaMaintainer::new(&self.replicas).run());
         spawn(SplitAdopter::new(&self.replicas).run());
-        spawn(UsageMeter::new(lifetime, context, knowledge, usages).run());
+        spawn(UsageMeter::new(lifetime, context, node, knowledge, usages).run());
         spawn(LogPurger::new(lifetime, context, node, usages).run());
         spawn(Arc::clone(&self.rollback).save_positions(Arc::clone(lifetime)));
         spawn(TimeMarkKeeper::new(lifetime, node, knowledge, clocks, transfers, corruption).run());

@@ -45,7 +45,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Shortest interval between two looks.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// If nothing has changed, a look is repeated after this time for each group.
-const PAUSE_PER_GROUP: Duration = Duration::from_millis(4);
+const PAUSE_PER_GROUP: Duration = Duration::from_millis(10);
 /// How long a shard is left alone after a failed step.
 const REST: Duration = Duration::from_secs(2);
 /// A node that is back gets leaderships for balance only after this time.

@@ -14,12 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Sequence;
+use aryavarth_replication::Node;
 use aryavarth_topology::{Measure, Mode, ShardId, ShardMap, Topology, Usage, Usages};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::sizes::Sizes;
 use crate::context::NodeContext;
+use crate::idle_watch::IdleWatch;
 use crate::knowledge::Knowledge;
 use crate::lifetime::Lifetime;
 use crate::tasks::blocking;
@@ -36,12 +38,14 @@ const DEVIATIONS: f64 = 3.0;
 pub(crate) struct UsageMeter {
     lifetime: Arc<Lifetime>,
     context: NodeContext,
+    node: Arc<Node>,
     knowledge: Arc<Knowledge>,
     usages: Arc<Mutex<Usages>>,
     sizes: Sizes,
     /// The last version and the live bytes of the store, and the shards here, at the last sample.
     sampled: Option<(Sequence, u64, Vec<ShardId>)>,
     next_sample: Instant,
+    idle: IdleWatch<(u64, Sequence, u64)>,
     /// The shards that this node led at the last measurement, with their terms.
     terms: BTreeMap<ShardId, u64>,
     measured: Instant,
@@ -51,17 +55,20 @@ impl UsageMeter {
     pub(crate) fn new(
         lifetime: &Arc<Lifetime>,
         context: &NodeContext,
+        node: &Arc<Node>,
         knowledge: &Arc<Knowledge>,
         usages: &Arc<Mutex<Usages>>,
     ) -> UsageMeter {
         UsageMeter {
             lifetime: Arc::clone(lifetime),
             context: context.clone(),
+            node: Arc::clone(node),
             knowledge: Arc::clone(knowledge),
             usages: Arc::clone(usages),
             sizes: Sizes::default(),
             sampled: None,
             next_sample: Instant::now(),
+            idle: IdleWatch::default(),
             terms: BTreeMap::new(),
             measured: Instant::now(),
         }
@@ -81,7 +88,9 @@ impl UsageMeter {
     /// Samples the records, if that is due and they have changed.
     async fn sample(&mut self, topology: &Topology) {
         let (map, begun) = (topology.shards(), Instant::now());
-        if begun < self.next_sample {
+        let store = &self.context.store;
+        let inputs = || (topology.epoch().0, store.last_version(), store.live_bytes());
+        if begun < self.next_sample || !self.idle.is_due(&self.node, inputs()) {
             return;
         }
         let is_complete = |shard: &ShardId| {
@@ -93,7 +102,6 @@ impl UsageMeter {
                 && !local.is_receiving()
         };
         let held: Vec<ShardId> = map.shards().filter(is_complete).collect();
-        let store = &self.context.store;
         let state = Some((store.last_version(), store.live_bytes(), held.clone()));
         if state == self.sampled {
             return;

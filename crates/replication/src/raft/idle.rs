@@ -62,10 +62,14 @@ impl IdleGroups {
         }
     }
 
-    /// Ticks the idle ones among `shards`, and returns those that need a tick of their own.
+    /// Ticks the idle ones among the sorted `shards`. Returns those that need a tick of their own.
     pub fn tick(&self, mut shards: Vec<ShardId>, now: Time) -> Vec<ShardId> {
-        let groups = &mut self.0.lock().groups;
-        shards.retain(|shard| !groups.get_mut(shard).is_some_and(|(idle, _)| idle.tick(now)));
+        let mut table = self.0.lock();
+        let mut groups = table.groups.iter_mut().peekable();
+        shards.retain(|shard| {
+            while groups.next_if(|(it, _)| **it < *shard).is_some() {}
+            !groups.next_if(|(it, _)| **it == *shard).is_some_and(|(_, (idle, _))| idle.tick(now))
+        });
         shards
     }
 

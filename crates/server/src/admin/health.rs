@@ -59,6 +59,15 @@ pub type Verdict = Result<&'static str, String>;
 
 impl Health {
     pub fn of(slot: &ServerSlot) -> Health {
+        Health::with(slot, cluster_problem)
+    }
+
+    /// Cheaper than [`Health::of`], which visits all replicas several times.
+    pub fn trouble_of(slot: &ServerSlot) -> Option<Trouble> {
+        Health::with(slot, |_| None).trouble
+    }
+
+    fn with(slot: &ServerSlot, find_problem: fn(&Clustered) -> Option<String>) -> Health {
         let Some(server) = slot.0.get() else {
             return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
         };
@@ -72,7 +81,7 @@ impl Health {
         if server.loading.is_active() {
             return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
         }
-        let cluster_problem = server.cluster.as_deref().and_then(cluster_problem);
+        let cluster_problem = server.cluster.as_deref().and_then(find_problem);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
         let trouble = trouble(&server.data, &server.log).or_else(of_backup);
         Health { phase: Phase::Serving, trouble, cluster_problem }

@@ -53,7 +53,7 @@ pub async fn record(console: Arc<Console>) {
             found.add(INFO, format!("{name} started, version {}", env!("CARGO_PKG_VERSION")));
             Watch::default()
         });
-        watch.note_trouble(&name, Health::of(&console.slot).trouble, &mut found);
+        watch.note_trouble(&name, Health::trouble_of(&console.slot), &mut found);
         if let Some(view) = view {
             watch.note_view(view, &mut found);
         }
