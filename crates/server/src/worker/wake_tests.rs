@@ -108,6 +108,8 @@ fn the_end_of_an_excess_of_data_wakes() {
     let limit_to = |bytes| data.set_only_limit(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
+    // No thread counts here, and uncounted data delays writes for only a second.
+    data.store_for_tests().count_some(usize::MAX);
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));
 }
