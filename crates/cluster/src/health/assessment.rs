@@ -283,10 +283,10 @@ impl Evidence<'_> {
             Missing::CatchingUp => {
                 (format!("{copies} catching up"), "wait until it has the snapshot".to_owned())
             }
-Missing::Behind => (
-format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
-"stop no other node; if this lasts, check its disk and its network".to_owned(),
-),
+            Missing::Behind => (
+                format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
+                "stop no other node; if this lasts, check its disk and its network".to_owned(),
+            ),
             Missing::Silent => (
                 format!("{copies} silent{since}, though the node is reachable"),
                 "check the network between the nodes, and its log".to_owned(),
