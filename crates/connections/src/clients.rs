@@ -156,7 +156,7 @@ pub struct Client {
     /// Set while one of its commands waits until a key is written.
     pub(crate) blocked: BlockedFlag,
     /// `CLIENT NO-EVICT`.
-    no_evict: AtomicBool,
+    pub(crate) no_evict: AtomicBool,
     /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
     own_rules: AtomicU64,
     /// Total bytes received from it.

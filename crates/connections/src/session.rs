@@ -13,6 +13,7 @@ mod login;
 mod receiving;
 mod replica;
 mod request;
+mod savepoint;
 pub mod staging;
 mod transaction;
 pub mod waiting;
@@ -71,6 +72,8 @@ pub struct Session {
     receiver: Option<Box<Receiver>>,
     /// Set while a transaction on another thread has the state of the session.
     loan: Option<loan::Loan>,
+    /// Set while a transaction runs that may change the session.
+    savepoint: Option<Box<savepoint::Savepoint>>,
     /// What `HIMPORT PREPARE` has prepared.
     fieldsets: Fieldsets,
     /// What the client reads with `DUMPDATA`.
@@ -127,6 +130,7 @@ impl Session {
             watch_flag: WatchFlag::default(),
             receiver: None,
             loan: None,
+            savepoint: None,
             fieldsets: Fieldsets::default(),
             dump: None,
             staging: None,

@@ -14,6 +14,9 @@ const MEMORY_OF_PREFIX: usize = 200;
 impl Notifier {
     /// Returns the number of subscriptions for the confirmation.
     pub fn subscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
+        if !session.is_subscribed(kind, name) {
+            session.note_toggled(kind, name);
+        }
         session.change_receiver(|client, Receiver { subscriptions, .. }| {
             if let Some(name) = subscriptions.add(kind, name) {
                 self.registry.add(kind, &name, client);
@@ -25,6 +28,9 @@ impl Notifier {
 
     /// Returns the number of subscriptions for the confirmation.
     pub fn unsubscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
+        if session.is_subscribed(kind, name) {
+            session.note_toggled(kind, name);
+        }
         session.change_receiver(|client, Receiver { subscriptions, .. }| {
             if subscriptions.remove(kind, name) {
                 self.registry.remove(kind, name, client);
@@ -32,6 +38,17 @@ impl Notifier {
             client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
             subscriptions.reported(kind)
         })
+    }
+
+    /// Returns a session to its [savepoint](Session::set_savepoint), if it has one.
+    pub fn roll_back(&self, session: &mut Session) {
+        for (kind, name) in session.roll_back() {
+            if session.is_subscribed(kind, &name) {
+                self.unsubscribe(session, kind, &name);
+            } else {
+                self.subscribe(session, kind, &name);
+            }
+        }
     }
 
     /// Shows the commands of all clients to a session, which is not a monitor yet.

@@ -15,6 +15,7 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
+use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_data::Data;
@@ -124,7 +125,24 @@ pub(crate) fn run(
         return role_change::start(cx, transaction, resolver, reply);
     }
     check_log(cx.queue(), &transaction)?;
-    run_all(cx, &transaction, resolver, reply)
+    save_session(cx.session, &transaction);
+    let result = run_all(cx, &transaction, resolver, reply);
+    end_savepoint(&cx.server().notifier, cx.session, &result);
+    result
+}
+
+fn save_session(session: &mut Session, transaction: &Transaction) {
+    if transaction.commands().any(|(spec, _)| spec.subscribes || spec.changes_session()) {
+        session.set_savepoint();
+    }
+}
+
+/// Undoes the changes of the session if `EXEC` has failed.
+fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandResult) {
+    match result {
+        Ok(()) => session.release_savepoint(),
+        Err(_) => notifier.roll_back(session),
+    }
 }
 
 /// Runs a transaction that may miss a record, or whose scripts may take long. Its keys stay watched
@@ -135,7 +153,7 @@ fn try_on_worker(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if !transaction.commands().all(|(spec, _)| can_be_undone(spec)) {
+    if !transaction.commands().all(|(spec, _)| can_run_again(spec)) {
         return long::start(cx, transaction, resolver, reply);
     }
     let result = check_log(cx.queue(), &transaction)
@@ -151,7 +169,7 @@ fn try_on_worker(
 }
 
 /// Whether a command changes neither its connection nor the server, as `HELLO` and `CONFIG SET` do.
-fn can_be_undone(spec: &Spec) -> bool {
+fn can_run_again(spec: &Spec) -> bool {
     let has_other_effects =
         spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
     spec.is_script() || spec.special == Special::Select || !has_other_effects
@@ -159,7 +177,7 @@ fn can_be_undone(spec: &Spec) -> bool {
 
 /// Whether a transaction can run again after it has missed a record.
 pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
-    transaction.commands().all(|(spec, _)| can_be_undone(spec) && !spec.writes_all_keys())
+    transaction.commands().all(|(spec, _)| can_run_again(spec) && !spec.writes_all_keys())
 }
 
 /// Whether a transaction changes the users or settings of a replicated server. It must hold neither

@@ -11,8 +11,8 @@
 //! [`Detached::commit`](super::detached::Detached::commit) ends it.
 //!
 //! # Invariants
-//! - An undone unit leaves no write, message, keyspace event or triggered watch. Changes of its
-//!   connection or of the server stay, so a unit with such commands never runs again.
+//! - An undone unit leaves no write, message, keyspace event or triggered watch. A transaction also
+//!   restores its session. Changes of the server stay, so a unit with such commands never runs again.
 //! - A command checks its limits before it writes. So only a script or a transaction needs
 //!   [`atomically`](ServerContext::atomically).
 //! - Statistics, logs and `keymiss` show work while it is done, but [only once](aryavarth_data::handles::tally).
@@ -190,10 +190,7 @@ impl ServerContext<'_, '_> {
             self.queue().roll_back(savepoint);
             reply.buffer().truncate(replied);
             self.turn.unit.effects.truncate(effects);
-            // A subscription stays, and so does its memory.
-            if !self.session.is_receiver() {
-                self.turn.unit.memory.shrink_to(memory);
-            }
+            self.turn.unit.memory.shrink_to(memory);
             self.session.select(database);
             self.call.depends = depends;
         }

@@ -74,7 +74,9 @@ pub(super) fn start(
 
 impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+        super::save_session(&mut self.loan.session(), &self.transaction);
         let done = self.perform(server, reply);
+        super::end_savepoint(&server.notifier, &mut self.loan.session(), &done);
         server.unwatch(self.watched);
         if let Some(mut session) = self.loan.end() {
             server.leave(&mut session);
