@@ -5,8 +5,9 @@ use aryavarth_topology::Database;
 use aryavarth_write_path::{ClientId, QueueId};
 
 pub trait Host: Send + Sync {
-    /// Publishes a keyspace event that belongs to no write.
-    fn publish_event(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]);
+    /// Publishes a keyspace event that belongs to no write. That of a script or a transaction waits
+    /// for its commit.
+    fn publish_event(&self, class: KeyEvents, event: &'static str, database: Database, key: &[u8]);
 
     /// Whether workers cannot keep up with the messages for clients.
     fn is_congested(&self) -> bool;

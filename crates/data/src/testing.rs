@@ -19,7 +19,7 @@ use crate::{Data, Host, Parts};
 struct NoHost;
 
 impl Host for NoHost {
-    fn publish_event(&self, _: KeyEvents, _: &str, _: Database, _: &[u8]) {}
+    fn publish_event(&self, _: KeyEvents, _: &'static str, _: Database, _: &[u8]) {}
 
     fn is_congested(&self) -> bool {
         false

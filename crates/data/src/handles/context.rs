@@ -402,9 +402,16 @@ impl<'c, 's> Context<'c, 's> {
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up(key, take)?;
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
-        if is_counted && self.access.tally.is_new() {
-            self.access.lookups.count(&answer);
-            if answer.is_none() && self.access.data.events().wants(KeyEvents::MISS) {
+        if is_counted {
+            let is_new = self.access.tally.is_new();
+            if is_new {
+                self.access.lookups.count(&answer);
+            }
+            // An earlier run of a script or a transaction has dropped its events.
+            if answer.is_none()
+                && self.access.data.events().wants(KeyEvents::MISS)
+                && (is_new || self.mode == Mode::Transaction)
+            {
                 self.access.data.publish_miss(self.access.database, key);
             }
         }

@@ -1,12 +1,15 @@
 //! What a command does for other clients and for the cache of its own: `MONITOR` shows it, and
 //! `CLIENT TRACKING` remembers the keys that it reads. A sample of all commands shows the busiest keys.
 
+use std::sync::Arc;
+
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::notify::monitors::Caller;
 use aryavarth_data::handles::context::Mode;
-use aryavarth_resp::Args;
+use aryavarth_resp::{Args, OwnedRequest};
 
-use crate::run::ServerContext;
+use crate::run::{After, ServerContext};
 
 /// Maximum number of keys of one command that are counted.
 const MAX_SAMPLED_KEYS: usize = 16;
@@ -46,9 +49,26 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
     // What workers cannot deliver in time is not shown.
-    if !cx.session.sender().is_trusted() && !cx.server().notifier.is_congested() {
-        cx.turn.unit.show(notifier, notifier.monitors().show(cx.session.client(), caller, args));
+    if cx.session.sender().is_trusted() || notifier.is_congested() {
+        return;
     }
+    let client = cx.session.client();
+    cx.after = match std::mem::replace(&mut cx.after, After::Nothing) {
+        // `EXEC` follows its commands, which the job has yet to run.
+        After::Job(job) if cx.spec.special == Special::Exec => {
+            let (client, request) = (Arc::clone(client), OwnedRequest::copy(args));
+            After::Job(Box::new(move |server, reply| {
+                let result = job(server, reply);
+                let line = server.notifier.monitors().show(&client, caller, request.args());
+                server.notifier.send(line);
+                result
+            }))
+        }
+        other => {
+            cx.turn.unit.show(notifier, notifier.monitors().show(client, caller, args));
+            other
+        }
+    };
 }
 
 /// Called before a command of a client that may cache what it reads. The keys are remembered before

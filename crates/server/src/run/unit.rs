@@ -15,8 +15,9 @@
 //!   restores its session. Changes of the server stay, so a unit with such commands never runs again.
 //! - A command checks its limits before it writes. So only a script or a transaction needs
 //!   [`atomically`](ServerContext::atomically).
-//! - Statistics, logs and `keymiss` show work while it is done, but [only once](aryavarth_data::handles::tally).
+//! - Statistics and logs show work while it is done, but [only once](aryavarth_data::handles::tally).
 
+pub(crate) mod events;
 mod time;
 
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub(crate) enum Effect {
     /// A message of `PUBLISH` or `SPUBLISH`.
     Message(Publication),
     MonitorLine(Publication),
+    Events(events::Events),
 }
 
 impl Effect {
@@ -51,6 +53,7 @@ impl Effect {
         match self {
             Effect::Message(message) => server.publish(message),
             Effect::MonitorLine(line) => server.notifier.send(line),
+            Effect::Events(mut held) => held.send(&server.notifier),
         }
     }
 }
@@ -182,7 +185,10 @@ impl ServerContext<'_, '_> {
         let depends = self.call.depends;
         // The commands must not replace earlier writes of the batch: that could not be undone.
         self.call.first_own = savepoint.operations;
-        let mut result = work(self, reply);
+        let (mut result, held) = events::hold(|| work(self, reply));
+        if let Some(held) = held {
+            self.turn.unit.effects.insert(effects, Effect::Events(held));
+        }
         if self.turn.access.attempt.has_missed() {
             result = Err(Needs::Records.into());
         }

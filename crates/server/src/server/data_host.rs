@@ -14,6 +14,7 @@ use aryavarth_write_path::QueueId;
 
 use crate::loading::Loading;
 use crate::psync::replica::state::Replica;
+use crate::run::unit::events;
 use crate::topology_settings;
 
 pub(super) struct DataHost {
@@ -25,8 +26,8 @@ pub(super) struct DataHost {
 }
 
 impl Host for DataHost {
-    fn publish_event(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]) {
-        self.notifier.notify(class, event, database, key);
+    fn publish_event(&self, class: KeyEvents, event: &'static str, database: Database, key: &[u8]) {
+        events::publish(&self.notifier, class, event, database, key);
     }
 
     fn is_congested(&self) -> bool {
