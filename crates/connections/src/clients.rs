@@ -34,6 +34,7 @@ pub use blocked::{BlockedFlag, UnblockReply};
 pub use message::{Delivery, Publication};
 use parking_lot::{Mutex, RwLock};
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
+use tokio::sync::Notify;
 
 /// A client whose name begins so counts as a cluster client. Libraries give all their connections the
 /// same name, but ask for the slots on only one.
@@ -117,6 +118,8 @@ pub struct Client {
     pub(crate) id: ClientId,
     pub(crate) origin: Origin,
     pub(crate) flags: Arc<ClientFlags>,
+    /// Wakes the tasks that wait until it [has left](Client::has_left).
+    left: Notify,
     /// The file descriptor of its socket.
     fd: i32,
     pub(crate) worker: usize,
@@ -190,6 +193,21 @@ impl Client {
     #[inline]
     pub fn worker(&self) -> usize {
         self.worker
+    }
+
+    /// Records that the connection is closed, or must be.
+    pub fn mark_killed(&self) {
+        self.flags.killed.store(true, Ordering::SeqCst);
+        self.left.notify_waiters();
+    }
+
+    /// Returns once the connection is closed, or must be.
+    pub async fn has_left(&self) {
+        // From here on no notification is missed.
+        let left = self.left.notified();
+        if !self.flags.killed.load(Ordering::SeqCst) {
+            left.await;
+        }
     }
 
     /// Time since it connected.
@@ -434,6 +452,7 @@ impl Clients {
             database: AtomicU16::new(Database::FIRST.0),
             blocked: BlockedFlag::default(),
             no_evict: AtomicBool::new(false),
+            left: Notify::new(),
             flags: Arc::default(),
             own_rules: AtomicU64::new(0),
             received: AtomicU64::new(0),

@@ -34,7 +34,7 @@ impl ClientEviction {
             *resting_until = now + RESPITE;
         }
         for client in &chosen {
-            client.flags.killed.store(true, Ordering::Relaxed);
+            client.mark_killed();
             clients.note(ConnectionEvent::Evicted);
         }
         chosen

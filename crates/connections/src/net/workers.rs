@@ -1,6 +1,5 @@
 //! All workers of a server, as other threads reach them.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use super::{Message, WorkerHandle};
@@ -29,7 +28,7 @@ impl Workers {
 
     /// Closes the connection of a client.
     pub fn kill(&self, client: &Client) {
-        client.flags.killed.store(true, Ordering::Relaxed);
+        client.mark_killed();
         if let Some(worker) = self.all().get(client.worker) {
             worker.send(Message::Kill(client.id));
         }

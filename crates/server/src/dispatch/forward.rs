@@ -10,13 +10,10 @@
 //! ```
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Slots;
-use aryavarth_connections::clients::Client;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot};
 use aryavarth_write_path::QueueId;
@@ -30,9 +27,6 @@ use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched};
 use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
 use crate::run::timing::kind_of;
 use crate::scripting::Scripting;
-
-/// Interval between checks whether a client has left.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How a command reaches several shards.
 pub(crate) enum Fanout {
@@ -119,7 +113,7 @@ impl RoutedRequest<'_, '_> {
         self.reply_later(async move {
             tokio::select! {
                 reply = answer => reply,
-                () = has_left(&client) => Vec::new(),
+                () = client.has_left() => Vec::new(),
             }
         })
     }
@@ -197,11 +191,5 @@ fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
             words.chain(args.iter().skip(2)).collect()
         }
         None => args.iter().collect(),
-    }
-}
-
-async fn has_left(client: &Client) {
-    while !client.flags().killed.load(Ordering::Relaxed) {
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

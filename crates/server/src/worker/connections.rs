@@ -269,7 +269,7 @@ impl Connections {
         let mut connection = self.slab.remove(token);
         connection.log_end();
         // This also ends a job that runs for the client.
-        connection.client().flags().killed.store(true, Ordering::Relaxed);
+        connection.client().mark_killed();
         self.tokens.remove(&connection.client().id());
         connection.socket.close();
         self.server.leave(&mut connection.session);
