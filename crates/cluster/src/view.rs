@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth_replication::Signal;
 use aryavarth_topology::{Address, NodeId, Outage, Reachability, RedisView, ShardId, Topology};
-use parking_lot::RwLock;
+use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::sentinel_addresses::SentinelAddresses;
 use crate::status::Summary;
@@ -65,6 +66,9 @@ pub struct Views {
     newest: RwLock<Arc<ClusterView>>,
     pub sentinels: SentinelAddresses,
     route_changes: Arc<Signal>,
+    /// Held from the check of a view until the wait, so that no wake-up is lost.
+    checking: Mutex<()>,
+    published: Condvar,
 }
 
 impl Views {
@@ -83,5 +87,14 @@ impl Views {
     pub fn publish(&self, view: ClusterView) {
         *self.newest.write() = Arc::new(view);
         self.announce_route_change();
+        let _checking = self.checking.lock();
+        self.published.notify_all();
+    }
+
+    /// Blocks the thread until the newest view is as wanted. Returns false after `timeout`.
+    pub fn await_view(&self, timeout: Duration, is_wanted: impl Fn(&ClusterView) -> bool) -> bool {
+        let mut checking = self.checking.lock();
+        self.published.wait_while_for(&mut checking, |_| !is_wanted(&self.newest()), timeout);
+        is_wanted(&self.newest())
     }
 }

@@ -3,9 +3,8 @@
 mod fetches;
 mod queue;
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use aryavarth_cluster::tasks;
 use aryavarth_connections::clients::{ClientId, ConnectionEvent};
@@ -31,8 +30,6 @@ const FETCHING: PoolKind = PoolKind { name: "aryavarth-get", most: 32, stack_siz
 const SCRIPTS: PoolKind = PoolKind { name: "aryavarth-lua", most: 4, stack_size: STACK_SIZE };
 /// Threads for searches, which may wait for an index or for other nodes.
 const SEARCHES: PoolKind = PoolKind { name: "aryavarth-search", most: 16, stack_size: STACK_SIZE };
-/// Interval between checks whether jobs have ended.
-const GLANCE: Duration = Duration::from_millis(1);
 
 /// Long work on another thread. If it fails, the error replaces its reply.
 pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
@@ -56,19 +53,31 @@ fn reply_work(worker: usize, session: &Session, job: Job, unfinished: Unfinished
     Box::new(move |server| recipient.answer(server, job, Some(unfinished)))
 }
 
+/// Set when a job has ended.
+type End = Arc<OnceLock<()>>;
+
+/// Sets the end of its job, also if that is dropped before it runs.
+struct Writer(End);
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        let _ = self.0.set(());
+    }
+}
+
 /// Running jobs that write.
-pub struct Writers(Vec<Weak<()>>);
+pub struct Writers(Vec<End>);
 
 impl Writers {
     pub fn have_ended(&self) -> bool {
-        self.0.iter().all(|writer| writer.strong_count() == 0)
+        self.0.iter().all(|end| end.get().is_some())
     }
 
     /// Blocks until all of them have ended. Only for jobs that were queued later, so that none of
     /// them needs the caller's thread.
     pub fn await_end(&self) {
-        while !self.have_ended() {
-            std::thread::sleep(GLANCE);
+        for end in &self.0 {
+            end.wait();
         }
     }
 }
@@ -83,7 +92,7 @@ pub struct Jobs {
     open_searches: Arc<()>,
     background: JobQueue<Work>,
     /// One entry for each running job that writes.
-    writers: Mutex<Vec<Weak<()>>>,
+    writers: Mutex<Vec<End>>,
 }
 
 impl Jobs {
@@ -113,10 +122,10 @@ impl Jobs {
 
     /// Registers a job that writes until it has ended.
     pub fn writer(&self, job: Job) -> Job {
-        let writer = Arc::new(());
+        let writer = Writer(End::default());
         let mut writers = self.writers.lock();
-        writers.retain(|other| other.strong_count() > 0);
-        writers.push(Arc::downgrade(&writer));
+        writers.retain(|end| end.get().is_none());
+        writers.push(Arc::clone(&writer.0));
         drop(writers);
         Box::new(move |server, reply| {
             let _writer = writer;

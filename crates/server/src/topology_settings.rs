@@ -1,14 +1,11 @@
 //! The settings in the topology of a cluster. Each node gets them with its heartbeats.
 
-use std::time::Duration;
-
-use aryavarth_cluster::{AdminRequest, Clustered, clock};
+use aryavarth_cluster::{AdminRequest, Clustered};
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
 use aryavarth_replication::Timeout;
 
 /// How long to wait until this node knows a new value.
 const NEWS_TIMEOUT: Timeout = Timeout::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum number of attempts to change a value that other nodes change too.
 const ATTEMPTS: usize = 8;
 
@@ -76,12 +73,8 @@ pub(crate) fn broadcast(cluster: &Clustered) {
 
 /// Waits until this node knows another value than `old`. Returns whether it does.
 fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
-    let begun = clock::monotonic();
-    while get(cluster, name).as_deref() == old {
-        if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(NEWS_TIMEOUT) {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
+    cluster.views.await_view(cluster.timing.of(NEWS_TIMEOUT), |view| {
+        let value = view.topology.as_ref().and_then(|topology| topology.settings().get(name));
+        value.map(String::as_str) != old
+    })
 }
