@@ -50,18 +50,15 @@ impl Cold {
         self.client.exchange(&bytes, lines.len())
     }
 
-    /// The last reply, if no page was in memory before.
+    /// The last reply, if no page was in memory before. Any thread may load the pages: a script may
+    /// move to its own, and maintenance may be faster than the request.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
+        let (loaded, waits) = (self.disk.bytes_loaded(), self.disk.cold_reads_of(WORKERS));
         self.disk.evict_pages();
-        let before = self.disk_uses();
         let reply = self.send(lines).pop().unwrap();
-        assert!(self.disk_uses() > before, "{lines:?} needs no disk");
+        assert!(self.disk.bytes_loaded() > loaded, "{lines:?} needs no disk");
+        assert_eq!(self.disk.cold_reads_of(WORKERS), waits, "a worker has waited for {lines:?}");
         reply
-    }
-
-    /// A script that is slow on its worker moves to its own thread before it misses a record.
-    fn disk_uses(&self) -> u64 {
-        self.machine.server().stats.counts().disk_waits + self.disk.cold_reads_of("aryavarth-lua")
     }
 }
 
@@ -92,15 +89,10 @@ fn workers_never_wait_for_the_disk() {
         &["MULTI", "APPEND text:4:1 more", "HGETALL hash:5", "LPOP list:5", "EXEC"],
         &["EVAL return_redis.call('HVALS','hash:'..redis.call('STRLEN','text:5:5')%7) 0"],
     ];
-    let mut waited = Vec::new();
     for lines in cases {
-        let before = cold.disk.cold_reads_of(WORKERS);
         let reply = cold.send_cold(lines);
         assert!(!matches!(reply, Reply::Error(_)), "{lines:?}: {reply:?}");
-        let waits = cold.disk.cold_reads_of(WORKERS) - before;
-        waited.extend((waits > 0).then_some((lines, waits)));
     }
-    assert!(waited.is_empty(), "{waited:#?}");
 }
 
 /// With this budget, single records are read past the page cache, and share a thread.
