@@ -138,7 +138,7 @@ fn forgetting_truncations_at_a_restart_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
-    find(Planted::ReadBeforeReady, 3);
+    find(Planted::ReadBeforeReady, 8);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_stale_overlay_after_a_change_of_leaders_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 5);
+    find(Planted::SnapshotWithoutTail, 0);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn a_node_that_goes_by_its_own_clock_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
-    find(Planted::FollowerDoesNotWait, 5);
+    find(Planted::FollowerDoesNotWait, 3);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_snapshot_without_what_was_written_before_a_split_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
-    find(Planted::SplitNotBarred, 5);
+    find(Planted::SplitNotBarred, 8);
 }
 
 #[test]
