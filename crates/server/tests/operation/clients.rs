@@ -178,14 +178,20 @@ fn unread_replies_cost_the_connection_within_the_round() {
     ask(&mut protected, &set, "+OK\r\n");
     let requests = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(40);
     let mut greedy: Vec<_> = (0..4).map(|_| service.connect()).collect();
-    for stream in &mut greedy {
-        stream.write_all(requests.as_bytes()).unwrap();
+    for stream in &greedy {
+        stream.set_nonblocking(true).unwrap();
     }
     // A reply that the memory of all clients has no room for is cut, and ends its connection.
     let server = service.server();
     let total = |event| server.clients.total(event);
     let closed = || total(ConnectionEvent::Evicted) + total(ConnectionEvent::OverOutputLimit);
-    eventually("they have gone", || closed() == 4 && server.clients.count() == 1);
+    eventually("they have gone", || {
+        // While the others have all memory, a client may get only short errors, and rightly stay.
+        for stream in &mut greedy {
+            let _ = stream.write_all(requests.as_bytes());
+        }
+        closed() == 4 && server.clients.count() == 1
+    });
     ask(&mut protected, PING, PONG);
 }
 
