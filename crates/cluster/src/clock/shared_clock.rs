@@ -78,6 +78,18 @@ struct Seen {
     measured: Option<Measured>,
 }
 
+impl Seen {
+    /// Milliseconds by which the shared clock is ahead of that node's wall clock, if known. A node
+    /// whose clock is not set yet counts too, as this node may answer before the others have the time.
+    fn deviation(&self) -> Option<i64> {
+        if self.reading.is_set {
+            return Some(self.reading.deviation);
+        }
+        let measured = self.measured.filter(|it| !it.is_set && it.round_trip <= PRECISE)?;
+        Some(self.reading.deviation - measured.ahead())
+    }
+}
+
 /// How another shared clock differs from this one, by a response.
 #[derive(Clone, Copy, Debug)]
 struct Measured {
@@ -209,13 +221,9 @@ impl SharedClock {
     /// Compares the clock with the other nodes of `members`, and corrects it.
     pub fn compare(&self, members: &[NodeId], demand: Demand) -> Compared {
         let _comparing = self.comparing.lock();
-        let seen: Vec<Seen> = {
-            let mut others = self.others();
-            others.retain(|node, seen| {
-                members.contains(node) && seen.at.elapsed() < self.timing.of(STALE)
-            });
-            others.values().copied().collect()
-        };
+        self.others().retain(|node, seen| {
+            members.contains(node) && seen.at.elapsed() < self.timing.of(STALE)
+        });
         if planted::clock_is_not_compared() {
             if !self.is_set() {
                 self.clock().set(0);
@@ -227,7 +235,7 @@ impl SharedClock {
             it.at.elapsed() < self.timing.of(STALE) && (accepts_slow || it.round_trip <= PRECISE)
         };
         let measured: Vec<Measured> =
-            seen.iter().filter_map(|it| it.measured).filter(counts).collect();
+            self.others().values().filter_map(|it| it.measured).filter(counts).collect();
         let compared = match self.is_set() {
             true => self.follow(&measured),
             false => {
@@ -236,7 +244,7 @@ impl SharedClock {
             }
         };
         if self.is_set() {
-            self.compare_wall_clocks(&seen, members.len());
+            self.compare_wall_clocks(members.len());
         }
         compared
     }
@@ -297,18 +305,25 @@ impl SharedClock {
         self.clock().set(correction);
         let measured = others.values_mut().filter_map(|seen| seen.measured.as_mut());
         measured.for_each(|it| it.least_ahead -= correction);
+        if let Some(deviation) = self.majority_deviation.lock().as_mut() {
+            *deviation += correction;
+        }
     }
 
     /// Determines the time of day by the wall clocks of the majority, and the error of this host's.
-    fn compare_wall_clocks(&self, seen: &[Seen], members: usize) {
+    fn compare_wall_clocks(&self, members: usize) {
         let own = self.deviation();
-        let set = seen.iter().filter(|seen| seen.reading.is_set);
-        let deviations: Vec<i64> = set.map(|seen| seen.reading.deviation).chain([own]).collect();
+        let seen: Vec<Seen> = self.others().values().copied().collect();
+        let deviations: Vec<i64> = seen.iter().filter_map(Seen::deviation).chain([own]).collect();
         // Only the voters of the meta group have readings of all nodes. The others use theirs.
         let reported: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
         let agreed = majority_time(&deviations, members)
             .or_else(|| majority_time(&reported, reported.len()));
-        let Some(agreed) = agreed else { return };
+        let Some(agreed) = agreed else {
+            // The clock may just have been moved, and the next command converts times of day.
+            self.clock().set_agreed_deviation(self.majority_deviation().unwrap_or(own));
+            return;
+        };
         self.clock().set_agreed_deviation(agreed);
         let error = agreed - own;
         let was_wrong = self.is_wrong.swap(is_wrong(error), Ordering::Relaxed);
@@ -380,6 +395,24 @@ mod tests {
                 assert!(reading.is_set && reading.deviation == 0 && !reading.is_wrong(), "{late}");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn times_of_day_are_right_as_soon_as_the_clock_is_set() {
+        // The other node started while its wall clock was 9 s behind. Too few have the time yet.
+        let clock = overdue_clock();
+        let reading = ClockReading { deviation: -9_000, ..behind(&clock, 9_000) };
+        clock.note_answer(MEMBERS[1], reading, ago(0));
+        clock.compare(&[1, 2, 3, 4, 5].map(NodeId), Demand::Waiting);
+        assert_eq!(clock.clock().time_of_day_deviation(), -9_000);
+
+        // The wall clock of this host is an hour ahead, and no other node has the time yet.
+        let clock = overdue_clock();
+        let reading = ClockReading { is_set: false, ..behind(&clock, 3_600_000) };
+        MEMBERS[1..].iter().for_each(|it| clock.note_answer(*it, reading, ago(0)));
+        clock.compare(&MEMBERS, Demand::Waiting);
+        assert_eq!(clock.clock().time_of_day_deviation(), 0);
+        assert_eq!(clock.wall_error(), Some(3_600_000));
     }
 
     #[tokio::test(start_paused = true)]
