@@ -239,7 +239,8 @@ fn goal(
     let unneeded = newcomers.follow(status, applied, keep);
     let old = next(old.map(|index| index.0)).min(applied).min(unneeded);
     until = until.min(unneeded).max(old);
-    let worth = if old > purged { 1 } else { LEAST.max(keep / 16) };
+    // Even one entry, as of the meta group, keeps its whole segment from compaction.
+    let worth = if old > purged || keep == 0 { 1 } else { LEAST.max(keep / 16) };
     (until >= purged + worth).then(|| until - 1)
 }
 
@@ -361,6 +362,15 @@ mod tests {
         assert_eq!(goal(&up_to_date, 1_000, GAP), Some(8_999));
         assert_eq!(goal(&up_to_date, 10_000, GAP), None);
         assert_eq!(goal(&up_to_date, 8_950, GAP), None, "too little to gain");
+    }
+
+    #[test]
+    fn a_log_that_is_to_keep_nothing_purges_its_last_few_entries() {
+        let mut status = status(Role::Leader, &[(9_999, 0), (9_999, 0)]);
+        status.purged = Some(EntryId::new(1, 9_996));
+        assert_eq!(goal(&status, 0, GAP), Some(9_999));
+        status.purged = status.applied;
+        assert_eq!(goal(&status, 0, GAP), None);
     }
 
     #[test]

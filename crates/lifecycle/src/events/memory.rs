@@ -16,10 +16,16 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
     let session =
         |at: usize| (0..200).map(move |field| format!("field-{field}={:08};", at * field));
     let set = |at| format!("SET session{at} {}", session(at).collect::<String>());
-    world.write(&(0..560).map(set).collect::<Vec<_>>())?;
+    let is_cluster = world.configuration.has("topology!=single");
+    for first in (0..560).step_by(140) {
+        world.write(&(first..first + 140).map(set).collect::<Vec<_>>())?;
+        // A replicated server's meta group, which has few entries, gets one in each segment.
+        if is_cluster {
+            world.site.configure(&format!("CONFIG SET raft-log-keep {}", 1_000_000 + first))?;
+        }
+    }
     world.write(lines)?;
     // Compaction leaves a segment alone while a Raft log has entries in it.
-    let is_cluster = world.configuration.has("topology!=single");
     if is_cluster {
         world.site.configure("CONFIG SET raft-log-keep 0")?;
     }
