@@ -187,3 +187,9 @@ fuzzing() {
             -dict=fuzz/numbers.dict -timeout=120 -print_final_stats=1
     done
 }
+
+fuzzed_servers_with_fresh_seeds() {
+    need_programs python3
+    build_optimised
+    fuzz/server/run --programs "$TARGET/release" --minutes 60 --topology single replicated single sharded --shrink-seconds 300
+}
