@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use aryavarth_cluster::NodeError;
+use aryavarth_containment::Panicked;
 use aryavarth_settings::SetError;
 use aryavarth_values::hyperloglog::HyperLogLogError;
 use aryavarth_values::integer;
@@ -74,6 +75,13 @@ impl From<Needs> for CommandError {
 impl From<HyperLogLogError> for CommandError {
     fn from(error: HyperLogLogError) -> CommandError {
         CommandError::new(error.to_string())
+    }
+}
+
+impl From<Panicked> for CommandError {
+    /// A limit, because it undoes the script or transaction.
+    fn from(error: Panicked) -> CommandError {
+        CommandError::Limit(error.to_string().into())
     }
 }
 

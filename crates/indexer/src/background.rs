@@ -7,6 +7,7 @@ use aryavarth::Keyspace;
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_search::SearchError;
+use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
 use crate::definition::Definition;
@@ -31,7 +32,9 @@ pub fn keep_current(
         if now >= next_check {
             next_check = now + INTERVAL;
             indexer.cursors.remove_idle(now);
-            if let Some(all) = definitions() {
+            if is_indexing(data)
+                && let Some(all) = definitions()
+            {
                 upkeep.follow(indexer, all.iter().map(Arc::as_ref), background.memory_limit(), now);
             }
         }
@@ -40,6 +43,11 @@ pub fn keep_current(
         }
     }
     upkeep.end(indexer);
+}
+
+/// Whether this node builds indexes.
+pub(crate) fn is_indexing(data: &Data) -> bool {
+    data.config().current().search_indexing == Switch::Yes
 }
 
 /// Reads database 0 as it is now.

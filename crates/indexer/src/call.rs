@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aryavarth::{Keyspace, Misses, Waiting};
 use aryavarth_cluster::clock;
+use aryavarth_containment::{contain, uncontained};
 use aryavarth_data::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
 use aryavarth_data::handles::access::ReadClock;
 use aryavarth_data::handles::all_keys::Led;
@@ -18,7 +19,7 @@ use aryavarth_search::{Content, Host, Index, Part, SearchError, Wanted};
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
-use crate::background::Background;
+use crate::background::{Background, is_indexing};
 use crate::definition::Definition;
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
@@ -96,21 +97,25 @@ impl Running<'_> {
         Running { deadline: None, deadline_if_awaited: None, ..self }
     }
 
-    /// Calls `search` with an index that has all acknowledged writes.
+    /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error.
     pub fn read<R>(
         &self,
         indexer: &Indexer,
         definition: &Definition,
         search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
     ) -> Result<R, CommandError> {
+        if !is_indexing(self.data()) {
+            return Err(command_error(IndexerError::SwitchedOff));
+        }
         let live = indexer.index(definition);
         let reading = live
             .read(self)
             .map_err(|it| if self.is_lost.get() { LOST } else { command_error(it) })?;
         let host = Documents { running: self, moment: Some((&reading.moment, &live)) };
-        search(reading.index(), &host).map_err(|it| {
-            command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it)))
-        })
+        let name = definition.name.escape_ascii();
+        contain(format_args!("search in {name}"), || search(reading.index(), &host))?.map_err(
+            |it| command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it))),
+        )
     }
 
     /// For work on results, which reads no documents.
@@ -125,6 +130,9 @@ pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
         IndexerError::Store(error) => error.into(),
         error @ (IndexerError::Building { .. }
         | IndexerError::TooLarge { .. }
+        | IndexerError::Panicked(_)
+        | IndexerError::Failed
+        | IndexerError::SwitchedOff
         | IndexerError::Search(
             SearchError::Limit { .. } | SearchError::Timeout | SearchError::Host(_),
         )) => CommandError::Limit(error.to_string().into()),
@@ -182,7 +190,9 @@ impl Host for Documents<'_, '_> {
         let Some((moment, live)) = self.moment else { return Ok(None) };
         // The search charges for what it keeps.
         let mut copy = self.running.background.data.charge(self.running.call.sender);
-        let stored = moment.document(key, live.schema.source, wanted, &mut |it| copy.take(it));
+        let stored = uncontained(|| {
+            moment.document(key, live.schema.source, wanted, &mut |it| copy.take(it))
+        });
         let stored = stored.map_err(|error| {
             let text = error.to_string();
             self.running.failed_read.set(Some(error));
@@ -193,18 +203,21 @@ impl Host for Documents<'_, '_> {
 
     fn fetch(&self, keys: &[&[u8]], wanted: Wanted<'_>) {
         let data = self.running.data();
-        let Some((moment, live)) = self.moment.filter(|_| data.exceeds_memory()) else { return };
+        let Some((moment, live)) = self.moment.filter(|_| uncontained(|| data.exceeds_memory()))
+        else {
+            return;
+        };
         // First the records of the keys, then the fields of large hashes.
         for _ in 0..2 {
             for key in keys {
                 let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
                 // The read that follows reports errors.
-                let _ = Waiting::Refused.during(attempt);
+                let _ = uncontained(|| Waiting::Refused.during(attempt));
             }
             if !Misses::exist() {
                 break;
             }
-            data.fetch(Misses::take());
+            uncontained(|| data.fetch(Misses::take()));
         }
     }
 
@@ -217,8 +230,10 @@ impl Host for Documents<'_, '_> {
         if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
         }
-        let is_awaited =
-            || (call.delays_others)() || self.moment.is_some_and(|(_, live)| live.is_awaited());
+        let is_awaited = || {
+            uncontained(&call.delays_others)
+                || self.moment.is_some_and(|(_, live)| live.is_awaited())
+        };
         let has_passed =
             |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic() > it);
         if has_passed(deadline) || has_passed(deadline_if_awaited) && is_awaited() {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use aryavarth_containment::contain;
 use aryavarth_resp::{Args, OwnedRequest};
-use aryavarth_search::{Schema, SearchError};
+use aryavarth_search::{Index, SavedGraphs, Schema, SearchError};
 use aryavarth_values::catalog::IndexEntry;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -37,7 +38,13 @@ impl Definition {
     pub fn new(name: &[u8], words: OwnedRequest) -> Result<Definition, SearchError> {
         Definition::check_name(name)?;
         Definition::check_length(words.args())?;
-        let schema = Arc::new(Schema::parse(words.args())?);
+        let parse = || {
+            let schema = Arc::new(Schema::parse(words.args())?);
+            // Each node creates an empty index, outside of contained work.
+            Index::new(Arc::clone(&schema), &SavedGraphs::new());
+            Ok(schema)
+        };
+        let schema = contain("schema", parse).map_err(|it| SearchError::Host(it.to_string()))??;
         let id = hash([name].into_iter().chain(words.args().iter()));
         Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
     }

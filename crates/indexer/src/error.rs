@@ -1,5 +1,6 @@
 //! Why an index cannot be read.
 
+use aryavarth_containment::Panicked;
 use aryavarth_search::SearchError;
 
 pub type Result<T> = std::result::Result<T, IndexerError>;
@@ -13,6 +14,16 @@ pub enum IndexerError {
         "OOM The indexes need more than {limit} bytes: raise search-max-memory, or drop an index"
     )]
     TooLarge { limit: usize },
+    /// A change has panicked. The index must be built again.
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
+    #[error(
+        "ERR internal error: building the index has failed repeatedly, and is tried again within five \
+         minutes; see the server's log"
+    )]
+    Failed,
+    #[error("ERR search-indexing is off on this node: start it with `--search-indexing yes`")]
+    SwitchedOff,
     #[error("IOERR {0}")]
     Store(#[from] aryavarth::Error),
     #[error(transparent)]

@@ -21,7 +21,7 @@ use crate::usage::{Totals, Usage};
 const KEPT: Duration = Duration::from_secs(60);
 /// Maximum number of dropped indexes that are kept. Each write is compared with their prefixes.
 const MAX_KEPT: usize = 8;
-/// Delay after an error, and before an index that was too large begins again.
+/// Delay after an error, and before an index that was too large or has failed begins again.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(300);
 /// Minimum time between two saves of a graph: if it is complete, and if it is still being built.
@@ -192,8 +192,9 @@ impl Upkeep {
         // A small index may have grown beyond the limit. The largest one makes room for it.
         // Not while a dropped index, or one that is being built, may give way instead.
         let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
-            let Status { percent, is_too_large, .. } = index.status();
-            (percent == 100 || is_too_large) && defined.iter().any(|(defined, _)| defined == id)
+            let Status { percent, is_too_large, has_failed, .. } = index.status();
+            (percent == 100 || is_too_large || has_failed)
+                && defined.iter().any(|(defined, _)| defined == id)
         };
         if indexer.memory() > memory_limit
             && all.iter().all(is_lasting)

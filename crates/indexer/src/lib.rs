@@ -12,6 +12,7 @@
 //! # Invariants
 //! - After the scan, each key whose document differs from the store is pending.
 //! - A search runs on an index that equals one snapshot, from which it also reads the fields.
+//! - No search sees an index whose change has panicked.
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
@@ -25,6 +26,7 @@ mod indexer;
 mod live;
 mod moment;
 mod pending;
+mod recovery;
 mod supervisor;
 mod usage;
 

@@ -14,12 +14,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Error, Keyspace, KeyspaceNumber, ScanPosition};
+use aryavarth_containment::contain;
 use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
 use crate::error::{IndexerError, Result};
 use crate::moment::{Moment, is_document};
 use crate::pending::{Changed, Pending, covers};
+use crate::recovery::Recovery;
 use crate::supervisor::Supervisor;
 use crate::usage::Usage;
 
@@ -46,11 +48,13 @@ pub struct LiveIndex {
     /// 100 once the scan has ended.
     percent: AtomicUsize,
     is_too_large: AtomicBool,
+    has_failed: AtomicBool,
 }
 
 struct State {
     index: Index,
     phase: Phase,
+    recovery: Recovery,
 }
 
 enum Phase {
@@ -60,6 +64,8 @@ enum Phase {
     Following,
     /// The index has exceeded this limit, and is empty.
     TooLarge(usize),
+    /// The index has panicked too often, and is empty.
+    Failed,
 }
 
 /// An index that equals a moment. No thread changes it meanwhile.
@@ -84,6 +90,8 @@ pub struct Status {
     pub pending: usize,
     /// Whether it is empty, and not being built, for lack of memory.
     pub is_too_large: bool,
+    /// Whether it is empty, and not being built, after several panics.
+    pub has_failed: bool,
 }
 
 impl LiveIndex {
@@ -100,18 +108,24 @@ impl LiveIndex {
             name,
             schema,
             pending: Mutex::new(pending),
-            state: RwLock::new(State { index, phase: Phase::New(graphs) }),
+            state: RwLock::new(State {
+                index,
+                phase: Phase::New(graphs),
+                recovery: Recovery::default(),
+            }),
             usage,
             waiting: AtomicUsize::new(0),
             percent: AtomicUsize::new(0),
             is_too_large: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
         }
     }
 
     pub fn status(&self) -> Status {
         let (memory, percent) = (self.usage.memory(), self.percent.load(Ordering::Relaxed));
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
-        Status { memory, percent, pending: self.pending.lock().len(), is_too_large }
+        let has_failed = self.has_failed.load(Ordering::Relaxed);
+        Status { memory, percent, pending: self.pending.lock().len(), is_too_large, has_failed }
     }
 
     /// Whether a search waits for the lock of the index.
@@ -169,6 +183,7 @@ impl LiveIndex {
                     return Ok(Reading { state: RwLockWriteGuard::downgrade(state), moment });
                 }
                 Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
+                Err(IndexerError::Panicked(_)) => self.discard(&mut state),
                 Err(error) => return Err(error),
             }
             RwLockWriteGuard::unlock_fair(state);
@@ -200,6 +215,7 @@ impl LiveIndex {
         let now = || supervisor.data().now().0;
         let is_behind = match state.phase {
             Phase::TooLarge(limit) => limit != supervisor.memory_limit(),
+            Phase::Failed => false,
             Phase::New(_) | Phase::Scanning(_) => true,
             Phase::Following => {
                 self.pending.lock().len() > 0
@@ -207,30 +223,51 @@ impl LiveIndex {
                     || state.index.expired(now()).next().is_some()
             }
         };
-        if !is_behind && !state.index.has_work() {
+        let has_graph_work = state.recovery.builds_graphs() && state.index.has_work();
+        if !is_behind && !has_graph_work {
             return Ok(false);
         }
         drop(state);
         let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
-        if is_behind {
-            self.advance(&mut state, supervisor, STEP)?;
-        }
+        let advanced =
+            if is_behind { self.advance(&mut state, supervisor, STEP) } else { Ok(None) };
         // Also while keys keep changing, or the graph would never be built.
-        if matches!(state.phase, Phase::Following) {
-            state.index.work();
+        match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
+            Err(IndexerError::Panicked(_)) => self.discard(&mut state),
+            outcome => outcome?,
         }
         RwLockWriteGuard::unlock_fair(state);
         Ok(true)
     }
 
-    /// Lets an index that was too large begin again: there may be fewer keys by now.
+    fn work_on_graphs(&self, State { index, phase, recovery }: &mut State) -> Result<()> {
+        if matches!(phase, Phase::Following) && recovery.builds_graphs() && index.has_work() {
+            recovery.on_graphs(("linking", &self.name), || index.work())?;
+        }
+        Ok(())
+    }
+
+    /// Empties an index whose change has panicked, as it may be inconsistent.
+    fn discard(&self, state: &mut State) {
+        let index = self.name.escape_ascii();
+        if state.recovery.may_rebuild() {
+            tracing::warn!(%index, "index discarded after a panic; rebuilding it");
+            self.empty(state, Phase::New(SavedGraphs::new()));
+        } else {
+            tracing::error!(%index, "index failed: each rebuild has panicked; retrying later");
+            self.empty(state, Phase::Failed);
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Lets an index that was too large or has failed begin again: it may have other keys by now.
     pub fn retry(&self) {
         // Another index may be locked for long.
-        if !self.is_too_large.load(Ordering::Relaxed) {
+        if !self.is_too_large.load(Ordering::Relaxed) && !self.has_failed.load(Ordering::Relaxed) {
             return;
         }
         let state = self.state.upgradable_read();
-        if matches!(state.phase, Phase::TooLarge(_)) {
+        if matches!(state.phase, Phase::TooLarge(_) | Phase::Failed) {
             RwLockUpgradableReadGuard::upgrade(state).phase = Phase::New(SavedGraphs::new());
         }
     }
@@ -244,10 +281,12 @@ impl LiveIndex {
         }
     }
 
-    /// Calls `take` with the index, if it has all keys and is not locked for long.
+    /// Calls `take` with the index, if it has all keys and is not locked for long. `None` after a panic, too.
     pub(crate) fn if_complete<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
         let state = self.state.try_read_for(SAVE_TIMEOUT)?;
-        matches!(state.phase, Phase::Following).then(|| take(&state.index))
+        let name = self.name.escape_ascii();
+        let take = || contain(format_args!("saved graphs of {name}"), || take(&state.index)).ok();
+        matches!(state.phase, Phase::Following).then(take)?
     }
 
     fn has_gap(&self, keyspace: &Keyspace) -> bool {
@@ -278,8 +317,11 @@ impl LiveIndex {
         if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
             return Err(IndexerError::TooLarge { limit });
         }
+        if matches!(state.phase, Phase::Failed) {
+            return Err(IndexerError::Failed);
+        }
         if self.has_gap(keyspace) {
-            self.begin_scan(state, keyspace);
+            self.begin_scan(state, keyspace)?;
             // A write that was not noted may still be applied. A snapshot waits for it.
             supervisor.data().snapshot()?;
         }
@@ -297,7 +339,7 @@ impl LiveIndex {
         match next {
             Some(Some(position)) => state.phase = Phase::Scanning(position),
             Some(None) => {
-                state.index.end_loading();
+                state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
                 state.phase = Phase::Following;
             }
             None => {
@@ -313,19 +355,24 @@ impl LiveIndex {
     }
 
     /// Empties the index. Its graphs are kept, as building them takes far longer than the scan.
-    fn begin_scan(&self, state: &mut State, keyspace: &Keyspace) {
-        let graphs = match std::mem::replace(&mut state.phase, Phase::Scanning(ScanPosition::START))
-        {
-            Phase::New(graphs) => graphs,
-            Phase::Following => state.index.save_graphs(),
-            Phase::Scanning(_) | Phase::TooLarge(_) => SavedGraphs::new(),
-        };
-        state.index = Index::new(Arc::clone(&self.schema), &graphs);
+    fn begin_scan(&self, state: &mut State, keyspace: &Keyspace) -> Result<()> {
+        let phase = std::mem::replace(&mut state.phase, Phase::Scanning(ScanPosition::START));
+        state.index = state.recovery.on_graphs(("loading", &self.name), || {
+            let graphs = match phase {
+                Phase::New(graphs) => graphs,
+                Phase::Following => state.index.save_graphs(),
+                Phase::Scanning(_) | Phase::TooLarge(_) | Phase::Failed => SavedGraphs::new(),
+            };
+            Index::new(Arc::clone(&self.schema), &graphs)
+        })?;
+        state.recovery.annotate(&mut state.index);
         let old = std::mem::replace(&mut *self.pending.lock(), Pending::new(keyspace.number()));
         // Not under the lock, for which writers wait.
         drop(old);
         self.percent.store(0, Ordering::Relaxed);
         self.is_too_large.store(false, Ordering::Relaxed);
+        self.has_failed.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Adds the next keys that the index covers to `found`. Returns where the scan continues.
@@ -368,20 +415,26 @@ impl LiveIndex {
                 self.usage.note_backlog(changes.len().max(self.pending.lock().len()));
             }
             // Otherwise vectors that are replaced faster than the graph is repaired would double its memory.
-            if state.index.make_room() {
+            if state.recovery.builds_graphs()
+                && state
+                    .recovery
+                    .on_graphs(("repairing", &self.name), || state.index.make_room())?
+            {
                 continue;
             }
             if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key)) {
                 let (source, wanted) = (self.schema.source, Wanted::Fields(&names));
-                let mut copied = 0;
-                let mut charge = |bytes| {
-                    copied += bytes;
-                    copied <= LARGEST_DOCUMENT
+                let read = || {
+                    let mut copied = 0;
+                    moment.document(&key, source, wanted, &mut |bytes| {
+                        copied += bytes;
+                        copied <= LARGEST_DOCUMENT
+                    })
                 };
                 if !moment.uncommitted.is_empty() {
                     self.pending.lock().add(Changed::Key(key.as_slice().into()));
                 }
-                state.index.set(&key, moment.document(&key, source, wanted, &mut charge)?);
+                state.recovery.set((&self.name, &mut state.index), &key, read)?;
                 self.count_memory(state, supervisor.memory_limit())?;
             }
             changes.pop_first();
@@ -403,13 +456,17 @@ impl LiveIndex {
         Err(IndexerError::TooLarge { limit })
     }
 
-    fn evict(&self, state: &mut State, limit: usize) {
+    fn empty(&self, state: &mut State, phase: Phase) {
         // First, as freeing takes long, and another index could be emptied meanwhile.
         self.usage.set_memory(0);
-        let index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
-        *state = State { index, phase: Phase::TooLarge(limit) };
+        state.index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
+        state.phase = phase;
         self.pending.lock().has_gap = true;
         self.percent.store(0, Ordering::Relaxed);
+    }
+
+    fn evict(&self, state: &mut State, limit: usize) {
+        self.empty(state, Phase::TooLarge(limit));
         self.is_too_large.store(true, Ordering::Relaxed);
         tracing::error!(index = %self.name.escape_ascii(), limit, "index too large for search-max-memory");
     }

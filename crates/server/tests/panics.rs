@@ -1,5 +1,5 @@
-//! A panic in any thread of a server ends its process, at once and with its own exit code. A crash
-//! is logged, too. The harnesses fail a test whose server has panicked.
+//! A panic outside of contained work ends the process of a server, at once and with its own exit code.
+//! A crash is logged, too. The harnesses fail a test whose server has panicked.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -98,6 +98,30 @@ fn a_panic_that_fires_once_fails_a_test_that_asserts_nothing() {
             .unwrap();
         let output = String::from_utf8([child.stdout, child.stderr].concat()).unwrap();
         assert!(!child.status.success() && output.contains(report), "{harness}: {output}");
+    }
+}
+
+#[test]
+fn the_harness_sees_a_contained_panic_and_a_call_back_ends_the_process() {
+    for (subject, request, report) in [
+        ("JSON", "JSON.GET json", "thread panicked, its work fails"),
+        ("uncontained", "JSON.GET json", "thread panicked, process ends"),
+        ("uncontained", "FT.SEARCH index *", "thread panicked, process ends"),
+        ("uncontained", "EVAL redis.pcall('PING') 0", "thread panicked, process ends"),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let failure = std::panic::catch_unwind(|| {
+            let prelude = format!("export PLANTED_CONTAINED_PANICS='{}'", file.path().display());
+            let server = TestServer::new().start_after(&prelude, &[]);
+            let mut client = server.client();
+            let mut ask = |line: &str| _ = client.ask(&line.split(' ').collect::<Vec<_>>());
+            let setup = ["JSON.SET json $ 1", "HSET hash n 1", "FT.CREATE index SCHEMA n TAG"];
+            setup.into_iter().for_each(&mut ask);
+            std::fs::write(file.path(), subject).unwrap();
+            ask(request);
+        });
+        let text = failure.unwrap_err().downcast::<String>().unwrap();
+        assert!(text.contains(report), "{request}: {text}");
     }
 }
 

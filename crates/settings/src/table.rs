@@ -117,6 +117,9 @@ settings! {
         /// Duration after which a search fails if it has no `TIMEOUT`, or if others wait for it; 0 for no limit
         "search-timeout" search_timeout: Milliseconds =
             Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;
+        /// Whether this node builds search indexes; without them, searches fail, and definitions can still
+        /// be changed
+        "search-indexing" search_indexing: Switch = Switch::Yes, Restart;
         /// Syntax of a search without `DIALECT`
         "search-default-dialect" search_default_dialect: u32 = 1, [1, 4] "", Live;
     }

@@ -110,6 +110,11 @@ impl Index {
         }
     }
 
+    /// Sets the last failure that `FT.INFO` shows.
+    pub fn note_failure(&mut self, key: &[u8], why: &str) {
+        self.last_failure = Some((key.to_vec(), why.to_owned()));
+    }
+
     /// Replaces the values of a document in all columns.
     fn fill(&mut self, number: u32, key: &[u8], document: Option<Document>) {
         self.failed.remove(number);

@@ -14,6 +14,7 @@ pub(crate) mod running;
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use aryavarth_containment::contain;
 use aryavarth_data::error::CommandError;
 use aryavarth_lua::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
 use aryavarth_settings::LiveConfig;
@@ -109,7 +110,7 @@ const FULL: CommandError = CommandError::limit(
 /// Calls `work` with the interpreter of this thread.
 ///
 /// # Errors
-/// If the interpreter cannot be created.
+/// If the interpreter cannot be created, or `work` panics. The next call gets a new interpreter then.
 pub(crate) fn with_interpreter<R>(
     config: &LiveConfig,
     work: impl FnOnce(&mut Interpreter) -> R,
@@ -120,7 +121,7 @@ pub(crate) fn with_interpreter<R>(
             Some(interpreter) => interpreter,
             None => Box::new(Interpreter::new(memory).map_err(CommandError::because)?),
         };
-        let result = work(&mut current);
+        let result = contain("Lua", || work(&mut current))?;
         // A new one is cheaper than one without free memory.
         if !current.is_large() {
             *interpreter = Some(current);

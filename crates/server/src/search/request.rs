@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_containment::contain;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_indexer::{Call, Definition, Running, command_error};
@@ -79,7 +80,9 @@ impl SearchRequest {
 
     pub fn parse(&self, words: Args<'_>, server: &Server) -> Result<Request, CommandError> {
         let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
-        parse(&self.definition.schema, words.from(2), defaults(server)).map_err(command_error)
+        let defaults = defaults(server);
+        contain("query", || parse(&self.definition.schema, words.from(2), defaults))?
+            .map_err(command_error)
     }
 
     pub fn find(
@@ -97,8 +100,10 @@ impl SearchRequest {
             && let words = OwnedRequest::of(words.iter().chain(options))
             && let Some(replies) = ask_shards(server, &self.definition, words.args(), host)?
         {
-            let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
-            return request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error);
+            return contain("merge of results", || {
+                let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
+                request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error)
+            })?;
         }
         let indexer = &server.search;
         running

@@ -4,6 +4,7 @@ mod admin;
 mod certificates;
 mod clients;
 mod console;
+mod contained;
 mod endless_scripts;
 mod eviction;
 mod file_names;

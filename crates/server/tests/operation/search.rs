@@ -3,30 +3,30 @@
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 /// Sends a command whose words are separated by spaces.
-fn ask(client: &mut Connection, line: &str) -> Reply {
+pub fn ask(client: &mut Connection, line: &str) -> Reply {
     client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
 #[track_caller]
-fn run(client: &mut Connection, line: &str) {
+pub fn run(client: &mut Connection, line: &str) {
     let reply = ask(client, line);
     assert!(!reply.has_error(), "{reply:?}");
 }
 
 #[track_caller]
-fn assert_error(reply: &Reply, text: &str) {
+pub fn assert_error(reply: &Reply, text: &str) {
     assert!(reply.has_error() && format!("{reply:?}").contains(text), "{reply:?}");
 }
 
 /// Sends the commands in one pipeline.
-fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
+pub fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
     let replies = client.exchange(lines.concat().as_bytes(), lines.len());
     assert!(!replies.iter().any(Reply::has_error));
 }
 
 /// A number in the line of `INFO search` for the first index.
-fn status(client: &mut Connection, name: &str) -> usize {
+pub fn status(client: &mut Connection, name: &str) -> usize {
     let Reply::Bulk(info) = ask(client, "INFO search") else { panic!("no text") };
     let info = String::from_utf8(info).unwrap();
     let (_, rest) = info.split_once(&format!(",{name}=")).unwrap();
@@ -34,7 +34,7 @@ fn status(client: &mut Connection, name: &str) -> usize {
 }
 
 /// Whether all vectors of the index `i` are in its graph.
-fn is_linked(client: &mut Connection) -> bool {
+pub fn is_linked(client: &mut Connection) -> bool {
     format!("{:?}", ask(client, "FT.INFO i")).contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aryavarth_containment::contain;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::{Definition, answer_for, command_error};
@@ -65,8 +66,12 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let running = search.call.begin(&server.data, request.timeout)?;
         let found = search.find(server, (words, &request), &running)?;
         match (&request.kind, request.cursor()) {
-            (Kind::Search(listing), _) => write_search(listing, &found, reply),
-            (Kind::Aggregate(_), None) => write_rows(found.total, &found.rows, reply),
+            (Kind::Search(listing), _) => {
+                contain("results", || write_search(listing, &found, reply))?
+            }
+            (Kind::Aggregate(_), None) => {
+                contain("results", || write_rows(found.total, &found.rows, reply))?
+            }
             (Kind::Aggregate(_), Some(options)) => {
                 let cursor = (search.definition.scope(), options);
                 server.search.cursors.open(cursor, found, server.data.memory(), reply)?;

@@ -144,10 +144,12 @@ fn search(page: &mut Page, server: &Server) {
     page.line("search_cursors", server.search.cursors.count());
     for (number, definition) in catalog.indexes.values().enumerate() {
         let status = server.search.find(definition).map(|index| index.status());
-        let Status { memory, percent, pending, is_too_large } = status.unwrap_or_default();
+        let Status { memory, percent, pending, is_too_large, has_failed } =
+            status.unwrap_or_default();
         let name = definition.name.escape_ascii().to_string().replace([',', '='], "_");
         let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
         let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
+        let facts = format_args!("{facts},failed={}", u8::from(has_failed));
         page.line(&format!("search_index{number}"), facts);
     }
 }

@@ -5,6 +5,7 @@ use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_cluster::reserved;
+use aryavarth_containment::uncontained;
 use aryavarth_data::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs, OUT_OF_MEMORY, RESERVED,
 };
@@ -319,7 +320,8 @@ impl Host for ScriptHost<'_, '_, '_> {
         }
         self.count_error();
         let (args, start) = (words.args(), reply.buffer().len());
-        let result = self.admit(args).and_then(|entry| self.perform(entry, args, reply));
+        let result =
+            uncontained(|| self.admit(args).and_then(|entry| self.perform(entry, args, reply)));
         if let Err(error) = result {
             let text = error.to_string();
             reply.buffer().truncate(start);
@@ -358,8 +360,9 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn check_time(&mut self) -> Verdict {
         if self.stop.is_none() {
-            let checked =
-                self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance));
+            let checked = uncontained(|| {
+                self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance))
+            });
             self.stop = checked.err();
         }
         if self.stop.is_some() { Verdict::Stop } else { Verdict::Continue }

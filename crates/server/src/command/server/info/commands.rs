@@ -62,6 +62,7 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
         server.clients.total(ConnectionEvent::OverOutputLimit),
     );
     page.line("acl_access_denied_auth", counts.denied_logins);
+    page.line("aryavarth_contained_panics", aryavarth_containment::count());
     page.line("aryavarth_unknown_commands", stats.unknown());
     let requests = stats.data_requests();
     let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);

@@ -1,0 +1,246 @@
+//! No value and no query ends the server: a panic in pure work fails only that work.
+
+use std::fs;
+use std::path::PathBuf;
+
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+
+use super::search::{ask, assert_error, is_linked, run, status, write};
+
+const INTERNAL: &str = "internal error";
+const VECTORS: &str = "FT.CREATE i SCHEMA v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+
+/// A server with planted panics. Its log is in a file that the harness does not watch.
+struct Planted {
+    server: TestServer,
+    client: Connection,
+    subjects: PathBuf,
+}
+
+impl Planted {
+    fn start() -> Planted {
+        let server = TestServer::new().set("durability", "os");
+        let [subjects, log] = ["subjects", "own-log"].map(|name| server.path().join(name));
+        let prelude = format!("export PLANTED_CONTAINED_PANICS='{}'", subjects.display());
+        let server = server.set("logfile", log.display()).start_after(&prelude, &[]);
+        Planted { client: server.client(), server, subjects }
+    }
+
+    /// From now on, the work whose subject begins with one of these lines panics.
+    fn plant(&self, lines: &str) {
+        let new = self.subjects.with_extension("new");
+        fs::write(&new, lines).unwrap();
+        fs::rename(new, &self.subjects).unwrap();
+    }
+
+    fn count_in_log(&self, text: &str) -> usize {
+        fs::read_to_string(self.server.path().join("own-log")).unwrap().matches(text).count()
+    }
+
+    fn shows(&mut self, line: &str, text: &str) -> bool {
+        format!("{:?}", ask(&mut self.client, line)).contains(text)
+    }
+
+    fn count(&mut self) -> Reply {
+        let Reply::Array(mut found) = ask(&mut self.client, "FT.SEARCH i * LIMIT 0 0") else {
+            panic!("the search has failed")
+        };
+        found.remove(0)
+    }
+}
+
+#[test]
+fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
+    let mut it = Planted::start();
+    for line in ["FT.CREATE i SCHEMA t TEXT", "HSET h t a", "JSON.SET j $ 1", "BF.ADD b 1"] {
+        run(&mut it.client, line);
+    }
+    let cases = [
+        ("query", "FT.SEARCH i a"),
+        ("search in i", "FT.SEARCH i a"),
+        ("search in i", "FT.AGGREGATE i a"),
+        ("search in i", "FT.INFO i"),
+        ("results", "FT.SEARCH i a"),
+        ("schema", "FT.CREATE other SCHEMA t TEXT"),
+        ("JSON", "JSON.GET j $"),
+        ("JSON", "JSON.NUMINCRBY j $ 1"),
+        ("stored value", "BF.EXISTS b 1"),
+        ("HyperLogLog", "PFADD p 1"),
+        ("payload of RESTORE", "RESTORE r 0 x"),
+        ("Lua", "EVAL return(redis.call('SET','before',1)) 0"),
+    ];
+    for (subject, line) in cases {
+        it.plant(subject);
+        assert_error(&ask(&mut it.client, line), INTERNAL);
+        ["MULTI", "SET before 1", line].iter().for_each(|line| run(&mut it.client, line));
+        let aborted = ask(&mut it.client, "EXEC");
+        assert_error(&aborted, "EXECABORT");
+        assert_error(&aborted, INTERNAL);
+        assert_eq!(ask(&mut it.client, "EXISTS before other p r"), Reply::Integer(0), "{line}");
+    }
+    it.plant("JSON");
+    let script = "redis.call('SET','before',1) redis.pcall('JSON.GET','j')";
+    assert_error(&it.client.ask(&["EVAL", script, "0"]).unwrap(), INTERNAL);
+    assert_eq!(ask(&mut it.client, "EXISTS before"), Reply::Integer(0));
+
+    it.plant("");
+    assert_eq!(ask(&mut it.client, "JSON.GET j"), Reply::Bulk(b"1".into()));
+    assert_eq!(ask(&mut it.client, "EVAL return(1) 0"), Reply::Integer(1));
+    assert_eq!(it.count(), Reply::Integer(1));
+    let logged = it.count_in_log("thread panicked, its work fails");
+    assert!(logged > 2 * cases.len());
+    assert_eq!(it.client.info("aryavarth_contained_panics"), logged.to_string());
+}
+
+#[test]
+fn a_repeated_panic_does_not_fill_the_log() {
+    let mut it = Planted::start();
+    it.plant("HyperLogLog");
+    (0..300).for_each(|_| assert_error(&ask(&mut it.client, "PFCOUNT p"), INTERNAL));
+    assert_eq!(it.count_in_log("thread panicked, its"), 102);
+}
+
+#[test]
+fn one_rebuild_is_enough_for_all_values_that_panic() {
+    let mut it = Planted::start();
+    it.plant("key bad");
+    run(&mut it.client, "FT.CREATE i SCHEMA t TEXT");
+    write(&mut it.client, (0..20).map(|key| format!("HSET bad{key} t a")));
+    write(&mut it.client, (0..20).map(|key| format!("HSET good{key} t a")));
+    assert_eq!(it.count(), Reply::Integer(20));
+    assert!(it.shows("FT.INFO i", r#""hash_indexing_failures"), Integer(20)"#));
+    assert!(it.shows("FT.INFO i", "indexing this key panicked"));
+    assert!(it.count_in_log("key bad19,") > 0);
+    assert_eq!(it.count_in_log("rebuilding"), 1);
+}
+
+#[test]
+fn a_key_that_panics_only_in_the_index_fails_until_it_changes() {
+    let mut it = Planted::start();
+    it.plant("key bad, for the index");
+    for line in ["HSET bad t a", "HSET good t a", "FT.CREATE i SCHEMA t TEXT"] {
+        run(&mut it.client, line);
+    }
+    assert_eq!(it.count(), Reply::Integer(1));
+    let key = format!(r#""last indexing error key"), {:?}"#, Reply::Bulk(b"bad".into()));
+    assert!(it.shows("FT.INFO i", &key));
+    it.plant("");
+    run(&mut it.client, "HSET bad t b");
+    assert_eq!(it.count(), Reply::Integer(2));
+    assert_eq!(it.count_in_log("rebuilding"), 1);
+}
+
+#[test]
+fn an_index_whose_rebuilds_all_panic_rests_and_others_go_on() {
+    let mut it = Planted::start();
+    it.plant("loading graphs of i");
+    for line in ["HSET a t a", "FT.CREATE i SCHEMA t TEXT", "FT.CREATE j SCHEMA t TEXT"] {
+        run(&mut it.client, line);
+    }
+    assert_error(&ask(&mut it.client, "FT.SEARCH i *"), "failed repeatedly");
+    assert_eq!(status(&mut it.client, "failed"), 1);
+    run(&mut it.client, "FT.SEARCH j *");
+    assert_eq!(it.count_in_log("rebuilding"), 8);
+    it.plant("");
+    run(&mut it.client, "FT.DROPINDEX i");
+    run(&mut it.client, "FT.CREATE i SCHEMA t TEXT");
+    assert_eq!(it.count(), Reply::Integer(1));
+}
+
+#[test]
+fn an_index_whose_graph_panics_is_searched_without_it() {
+    let mut it = Planted::start();
+    it.plant("linking graphs");
+    for line in ["HSET a v a", "HSET b v z", VECTORS] {
+        run(&mut it.client, line);
+    }
+    eventually("the graph is off", || it.shows("FT.INFO i", "building a graph panicked"));
+    let nearest = ask(&mut it.client, "FT.SEARCH i *=>[KNN\t1\t@v\t$v] NOCONTENT PARAMS 2 v y");
+    assert_eq!(nearest, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(b"b".into())]));
+    assert_eq!(it.count_in_log("rebuilding"), 2);
+}
+
+#[test]
+fn a_server_without_indexing_reads_no_key_and_can_drop_the_index() {
+    let mut server = TestServer::new().start();
+    ["HSET a v a", VECTORS].iter().for_each(|line| run(&mut server.client(), line));
+    server.client().send(&["SHUTDOWN"]).unwrap();
+    server.await_end();
+    let server = server.set("search-indexing", "no").start();
+    let client = &mut server.client();
+    for line in ["FT.SEARCH i *", "FT.INFO i", "FT.DROPINDEX i DD"] {
+        assert_error(&ask(client, line), "search-indexing is off");
+    }
+    assert_eq!((status(client, "memory"), status(client, "percent")), (0, 0));
+    run(client, "FT.DROPINDEX i");
+    assert_eq!(ask(client, "EXISTS a"), Reply::Integer(1));
+}
+
+/// The bytes of numbers: the finite ones, and the others.
+type Numbers = (Vec<Vec<u8>>, Vec<Vec<u8>>);
+
+/// Zero, the smallest, usual and largest magnitudes of a float with both signs; infinity and NaNs.
+fn floats(bytes: usize, mantissa_bits: u32) -> Numbers {
+    let (sign, unit) = (1_u64 << (8 * bytes - 1), 1_u64 << mantissa_bits);
+    let (infinity, one) = (sign - unit, sign / 2 - unit);
+    let signed = |all: &[u64]| {
+        let both = all.iter().flat_map(|bits| [*bits, bits | sign]);
+        both.map(|bits| bits.to_le_bytes()[..bytes].to_vec()).collect()
+    };
+    (signed(&[0, 1, 90, unit, one, infinity - 1]), signed(&[infinity, infinity + 1, sign - 1]))
+}
+
+fn extreme_numbers() -> [(&'static str, Numbers); 6] {
+    let wide = |all: &[f64]| all.iter().map(|it| it.to_le_bytes().to_vec()).collect();
+    let finite = wide(&[0.0, -0.0, 5e-324, 1e-46, 1e-45, -1e-43, 1.0, 3.4e38, -3.4e38]);
+    let bytes = || ([0, 1, 127, 128, 255].map(|it| vec![it]).to_vec(), Vec::new());
+    [
+        ("FLOAT32", floats(4, 23)),
+        ("FLOAT16", floats(2, 10)),
+        ("BFLOAT16", floats(2, 7)),
+        // Distances have 32 bits.
+        ("FLOAT64", (finite, wide(&[3.5e38, f64::MIN, f64::INFINITY, f64::NAN]))),
+        ("INT8", bytes()),
+        ("UINT8", bytes()),
+    ]
+}
+
+/// The harness fails the test if the server logs a panic.
+#[test]
+fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
+    const KEYS: usize = 100;
+    let server = TestServer::new().set("durability", "os").start();
+    let (client, mut rng) = (&mut server.client(), fastrand::Rng::with_seed(1));
+    for (kind, (finite, others)) in extreme_numbers() {
+        let fields = ["L2", "IP", "COSINE"].map(|metric| {
+            format!("v AS {metric} VECTOR HNSW 8 M 8 TYPE {kind} DIM 2 DISTANCE_METRIC {metric}")
+        });
+        run(client, "FLUSHALL");
+        run(client, &format!("FT.CREATE i SCHEMA {}", fields.join(" ")));
+        let mut vector = || [(); 2].map(|()| rng.choice(&finite).unwrap().clone()).concat();
+        for _ in 0..3 {
+            for key in 0..KEYS {
+                client.call(&[b"HSET", key.to_string().as_bytes(), b"v", &vector()]);
+            }
+            eventually("the graph is incomplete", || is_linked(client));
+        }
+        for (key, number) in others.iter().enumerate() {
+            client.call(&[b"HSET", format!("x{key}").as_bytes(), b"v", &number.repeat(2)]);
+        }
+        for metric in ["L2", "IP", "COSINE"] {
+            let nearest = |count| (format!("*=>[KNN {count} @{metric} $v EF_RUNTIME 1]"), count);
+            for ((query, count), number) in [nearest(1), nearest(2 * KEYS)]
+                .iter()
+                .flat_map(|query| finite.iter().map(move |number| (query, number)))
+            {
+                let words = ["FT.SEARCH", "i", query, "LIMIT", "0", "0", "PARAMS", "2", "v"];
+                let vector = number.repeat(2);
+                let found = client.call(&[&words.map(str::as_bytes)[..], &[&vector]].concat());
+                let expected = Reply::Integer(KEYS.min(*count) as i64);
+                assert_eq!(found, Reply::Array(vec![expected]), "{kind} {query} {number:?}");
+            }
+        }
+        let failures = format!(r#""hash_indexing_failures"), Integer({})"#, others.len());
+        assert!(format!("{:?}", ask(client, "FT.INFO i")).contains(&failures), "{kind}");
+    }
+}
