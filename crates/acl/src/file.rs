@@ -102,6 +102,17 @@ impl AclStore {
         parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
     }
 
+    /// Whether the [line](User::line) of a user gives that user again. A pattern that ends with `)` may
+    /// end its selector there, and the settings cannot have an empty name.
+    pub fn reads_back(&self, user: &User) -> bool {
+        let line = user.line();
+        let read = parse_line(&line, &UserSet::empty(), self.commands);
+        let has_other_spaces = line.split(|byte| *byte == b' ').any(has_spaces);
+        !user.name().is_empty()
+            && !has_other_spaces
+            && read.is_ok_and(|read| read.is_some_and(|it| it.line() == line))
+    }
+
     /// Writes users to a file: `ACL SAVE`. After an error the file is as it was.
     pub fn save(&self, path: &Path, saved: Saved) -> Result<(), FileError> {
         let _writing = self.writing();

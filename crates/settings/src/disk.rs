@@ -43,8 +43,17 @@ pub fn warn_if_public(setting: &'static str, path: &Path) {
 /// Replaces the content of a file and keeps its permissions. If the file does not exist, it is
 /// created, readable only by the user of this process. Fails if the path is a symbolic link, which
 /// could lead to another user's file, or no regular file. After an error, the file is unchanged.
-#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_checked(path, bytes, |_| Ok(()))
+}
+
+/// As [`replace`], unless `check` refuses the temporary file with the new content.
+#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
+pub(crate) fn replace_checked(
+    path: &Path,
+    bytes: &[u8],
+    check: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     // Fails if the path is empty.
     let path = std::path::absolute(path)?;
     let permissions = match fs::symlink_metadata(&path) {
@@ -66,7 +75,9 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     // The file may contain a password, so its permissions are restricted first.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-    let written = write(file, bytes, permissions).and_then(|()| fs::rename(&beside, &path));
+    let written = write(file, bytes, permissions)
+        .and_then(|()| check(&beside))
+        .and_then(|()| fs::rename(&beside, &path));
     if let Err(error) = written {
         // The error of the write is reported, not that of removing the temporary file.
         let _ = fs::remove_file(&beside);

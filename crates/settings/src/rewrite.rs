@@ -3,11 +3,14 @@
 //! Comments, order and notation are preserved. Settings from the environment or from options are
 //! not written, as the next start gets them from there, and secrets in variables do not belong in a
 //! file.
+//!
+//! Invariant: a file with which the server would start is replaced only by another such file.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use toml::de::DeTable;
 
@@ -96,7 +99,7 @@ impl LiveConfig {
         let text = disk::read_text(path).map_err(RewriteError::Io)?;
         if self.sources.redis.is_some() {
             let rewritten = redis::rewritten(&text, changed.iter().copied(), current, users);
-            return disk::replace(path, rewritten.as_bytes()).map_err(RewriteError::Io);
+            return self.replace(path, rewritten.as_bytes());
         }
         let stands = standing(path, &text)?;
         let mut rewritten = text.clone();
@@ -115,12 +118,31 @@ impl LiveConfig {
         if rewritten == text {
             return Ok(());
         }
-        disk::replace(path, rewritten.as_bytes()).map_err(RewriteError::Io)
+        self.replace(path, rewritten.as_bytes())
+    }
+
+    fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), RewriteError> {
+        disk::replace_checked(path, bytes, |new| self.check_start(new)).map_err(RewriteError::Io)
+    }
+
+    /// Loads the settings as the next start would, with the file `new` in place of the present one.
+    fn check_start(&self, new: &Path) -> io::Result<()> {
+        let mut sources = self.sources.clone();
+        *sources.redis.as_mut().map_or(&mut sources.file, |it| &mut it.file) = Some(new.to_owned());
+        match Config::load(&sources) {
+            // Otherwise the cause is not in the changes, such as a host name that is unknown now.
+            Err(error) if Config::load(&self.sources).is_ok() => {
+                let own = self.file.as_deref().unwrap_or(new).display().to_string();
+                let why = error.problems[0].to_string().replace(&new.display().to_string(), &own);
+                Err(io::Error::other(format!("the next start would refuse the new file: {why}")))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
 /// The settings in the file.
-fn standing(path: &std::path::Path, text: &str) -> Result<Config, RewriteError> {
+fn standing(path: &Path, text: &str) -> Result<Config, RewriteError> {
     let mut config = Config::default();
     let problems = Source::new(path.to_owned(), text.to_owned()).read_into(&mut config);
     match problems.first() {

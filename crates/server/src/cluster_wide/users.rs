@@ -14,7 +14,7 @@ use crate::server::Server;
 
 const NO_TEXT: CommandError =
     CommandError::text("ERR The name and the rules of a cluster-wide user must be UTF-8");
-const AMBIGUOUS: CommandError =
+pub(crate) const AMBIGUOUS: CommandError =
     CommandError::text("ERR These rules cannot be stored: their line in ACL LIST is ambiguous");
 
 pub(crate) fn set(
@@ -49,7 +49,7 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
 
 fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandResult {
     let (name, line) = (text(user.name())?, text(&user.line())?);
-    if !acl.parse_shared(&name, &line).is_ok_and(|read| read.line() == line.as_bytes()) {
+    if !acl.reads_back(user) {
         return Err(AMBIGUOUS);
     }
     let deleted = match shared.users.get(&name) {

@@ -117,6 +117,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     }
     // The server enters its directory, and `CONFIG REWRITE` needs the file.
     arguments.file = arguments.file.map(|file| std::path::absolute(&file).unwrap_or(file));
+    arguments.directory = std::env::current_dir().unwrap_or_default();
     let input = arguments.input.clone();
     let environment = std::env::vars_os().collect();
     let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };

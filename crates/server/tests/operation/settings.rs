@@ -1,5 +1,13 @@
 //! What clients change is there after the next start.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use aryavarth_settings::{
+    Config, LiveConfig, Reach, RedisArguments, SETTINGS, Setting, Sources, Users,
+};
+use aryavarth_testkit::{Connection, Reply};
+
 use super::service::{Service, ask, write};
 
 fn words(words: &[&str]) -> String {
@@ -25,4 +33,169 @@ fn a_new_password_outlives_requirepass() {
     ask(&mut client, &words(&["AUTH", "old"]), "-WRONGPASS");
     let mut client = service.connect();
     ask(&mut client, &words(&["AUTH", "new"]), "+OK\r\n");
+}
+
+/// Values of all types of settings, and texts that a file cannot have without escapes.
+const VALUES: &[&str] = &[
+    "",
+    " a  b ",
+    "\"a\" 'b' \\ \\x41 '''\"\"\"",
+    "a\nport 1\r\n# b\r",
+    "\0\t\x0b\x7f\u{85}\u{a0}é\u{2028}",
+    "#a.rdb",
+    "true",
+    "-1",
+    "1500",
+    "3g",
+    "7%",
+    "1500ms",
+    "interval:1500ms",
+    "KEAnm",
+    "0 1e-9 100",
+    "1 0 9223372036854775807 2",
+    "pubsub 1k 18446744073709551615 18446744073709551615",
+    "A.example b.example",
+    "TLSv1.3",
+    "nosave now",
+    "everysec",
+    "verbose",
+];
+
+/// The values to try for a name of `CONFIG GET *`: those above, and what the table says of it.
+fn values_of(name: &str) -> Vec<String> {
+    let mut values: Vec<String> = VALUES.iter().map(ToString::to_string).collect();
+    values.extend(["no", "yes"].map(String::from));
+    if let Some(setting) = Setting::find(name) {
+        let bounds = setting.bounds.iter().flat_map(|it| [it.least, it.most]);
+        values.extend(bounds.flat_map(|it| [it.to_string(), format!("{it}ms")]));
+        values.extend(setting.allowed().split(", ").map(String::from));
+    }
+    values
+}
+
+fn shown(service: &Service) -> BTreeMap<String, String> {
+    let all = service.server().config.get(&[b"*"], |_, _| true).into_iter();
+    // Each start has its own ports.
+    all.filter(|(name, _)| name != "port").collect()
+}
+
+fn own_file(file: &Path) -> Sources {
+    Sources { file: Some(file.to_owned()), ..Sources::default() }
+}
+
+fn redis_file(file: &Path) -> Sources {
+    let redis = RedisArguments { file: Some(file.to_owned()), ..RedisArguments::default() };
+    Sources { redis: Some(redis), ..Sources::default() }
+}
+
+/// The forms of the file of settings.
+const FILES: [fn(&Path) -> Sources; 2] = [own_file, redis_file];
+
+/// Each round gives all settings their next accepted value, saves them, and starts again.
+#[test]
+fn each_accepted_value_of_each_setting_is_read_back() {
+    for sources in FILES {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("settings");
+        write(&file, "");
+        let start = || Service::open_in(directory.path(), sources(&file), &[]).unwrap();
+        let mut service = start();
+        let mut untried: Vec<_> =
+            shown(&service).into_keys().map(|name| (values_of(&name).into_iter(), name)).collect();
+        let mut unchanged: BTreeSet<&str> =
+            SETTINGS.iter().filter(|it| it.reach == Reach::Live).map(|it| it.name).collect();
+        loop {
+            let before = shown(&service);
+            untried.retain_mut(|(values, name)| values.any(|it| service.set(name, &it).is_ok()));
+            if untried.is_empty() {
+                break;
+            }
+            let saved = shown(&service);
+            unchanged.retain(|name| before[*name] == saved[*name]);
+            service.server().config.rewrite(&Users::Keep).unwrap();
+            service.end().unwrap();
+            service = start();
+            shown(&service).iter().for_each(|(name, it)| assert_eq!(*it, saved[name], "{name}"));
+        }
+        // These need certificates. They are paths like `tls-cert-file`.
+        unchanged.retain(|name| !name.starts_with("peer-tls-"));
+        assert!(unchanged.is_empty(), "add values for {unchanged:?}");
+    }
+}
+
+#[test]
+fn a_file_of_redis_can_have_each_setting() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for setting in SETTINGS.iter().filter(|it| it.reach != Reach::FileOnly) {
+        let value = Config::default().shown(setting.name);
+        write(file.path(), &format!("{} {value:?}\n", setting.name));
+        let config = Config::load(&redis_file(file.path())).unwrap();
+        assert_eq!(config.shown(setting.name), value, "{}", setting.name);
+    }
+}
+
+#[test]
+fn an_included_file_does_not_override_a_saved_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let [file, included] = ["main", "included"].map(|name| directory.path().join(name));
+    write(&file, "timeout 1\nsave 1 1\ninclude included\n");
+    write(&included, "timeout 2\nsave 2 2\nreplicaof old 1\n");
+    let mut sources = redis_file(&file);
+    sources.redis.as_mut().unwrap().directory = directory.path().to_owned();
+    let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
+    live.set(&[(b"timeout", b"3"), (b"save", b"3 3")], |_| Ok(())).unwrap();
+    live.set_replicaof(None);
+    for _ in 0..2 {
+        live.rewrite(&Users::Keep).unwrap();
+        let next = Config::load(&sources).unwrap();
+        assert_eq!(["timeout", "save", "replicaof"].map(|it| next.shown(it)), ["3", "3 3", ""]);
+    }
+}
+
+#[test]
+fn no_file_is_saved_that_the_next_start_would_refuse() {
+    for sources in FILES {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let sources = sources(file.path());
+        let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
+        live.set(&[(b"tls-cert-file", b"unused.pem")], |_| Ok(())).unwrap();
+        let error = live.rewrite(&Users::Keep).unwrap_err().to_string();
+        assert!(error.contains("next start") && error.contains("tls-port"), "{error}");
+        assert_eq!(std::fs::read(file.path()).unwrap(), b"");
+    }
+}
+
+#[test]
+fn each_accepted_user_is_read_back() {
+    const WORDS: [&str; 10] = ["", "a)", "(a", "a\"b", "'", "\\", "#", "é\u{a0}", "a b", "a\nb"];
+    const RULES: [&str; 7] = ["~?", "&?", ">?", "(~?)", "(&? +get)", "+select|?", "(+select|?)"];
+    // The last file is an `aclfile`.
+    let files = [FILES[0], FILES[1], |_| Sources::default()];
+    for (sources, text) in files.into_iter().zip(["", "", "user default on nopass ~* &* +@all"]) {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("settings");
+        write(&file, text);
+        let aclfile = (!text.is_empty()).then(|| ("aclfile", file.to_str().unwrap()));
+        let start =
+            || Service::open_in(directory.path(), sources(&file), aclfile.as_slice()).unwrap();
+        let connect = |it: &Service| Connection::open(&format!("127.0.0.1:{}", it.port)).unwrap();
+        let service = start();
+        let mut client = connect(&service);
+        for (number, word) in WORDS.into_iter().enumerate() {
+            client.ask(&["ACL", "SETUSER", word, "on"]).unwrap();
+            for (place, rule) in RULES.into_iter().enumerate() {
+                let (name, rule) = (format!("user-{number}-{place}"), rule.replace('?', word));
+                client.ask(&["ACL", "SETUSER", &name, &rule]).unwrap();
+            }
+        }
+        client.call(&if text.is_empty() {
+            [&b"CONFIG"[..], b"REWRITE"]
+        } else {
+            [b"ACL", b"SAVE"]
+        });
+        let users = client.call(&[b"ACL", b"LIST"]);
+        assert!(matches!(&users, Reply::Array(users) if users.len() > 50));
+        service.end().unwrap();
+        assert_eq!(connect(&start()).call(&[b"ACL", b"LIST"]), users);
+    }
 }

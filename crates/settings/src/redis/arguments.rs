@@ -27,6 +27,8 @@ pub enum RedisCall {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RedisArguments {
     pub file: Option<PathBuf>,
+    /// The working directory at the start, in which relative includes begin. The server leaves it.
+    pub directory: PathBuf,
     /// Whether standard input has more lines.
     pub reads_input: bool,
     /// The lines of standard input.

@@ -81,7 +81,8 @@ pub fn load(
     arguments: &RedisArguments,
     overrides: &[Directive],
 ) -> Vec<Problem> {
-    let mut loader = Loader { base: PathBuf::new(), depth: 0, problems: Vec::new(), config };
+    let start = &arguments.directory;
+    let mut loader = Loader { start, base: PathBuf::new(), depth: 0, problems: Vec::new(), config };
     for Directive { words, place } in defaults {
         loader.directive(words, place.clone());
     }
@@ -106,6 +107,8 @@ fn without_value(name: &str) -> &str {
 
 struct Loader<'a> {
     config: &'a mut Config,
+    /// The working directory at the start of the server.
+    start: &'a Path,
     /// The directory of relative paths: Redis enters `dir` as soon as it reads it.
     base: PathBuf,
     depth: usize,
@@ -177,7 +180,7 @@ impl Loader<'_> {
                 "a certificate cannot log a client in: give the users passwords, and remove this line"
                     .into(),
             ),
-            (name, _) if name.contains('.') || OF_MODULES.iter().any(|it| name.starts_with(it)) => {
+            (name, _) if is_of_module(name) => {
                 Err("this is an option of a module, and modules cannot be loaded: remove this line".into())
             }
             _ => match self.assign(&name, &values, &place) {
@@ -197,15 +200,15 @@ impl Loader<'_> {
         if self.depth == MAX_DEPTH {
             return Err("too many files include each other".into());
         }
-        let path = self.base.join(pattern);
         let paths = if pattern.contains(['*', '?', '[']) {
-            let found = glob::glob(&path.to_string_lossy());
+            let start = PathBuf::from(glob::Pattern::escape(&self.start.to_string_lossy()));
+            let found = glob::glob(&start.join(&self.base).join(pattern).to_string_lossy());
             let found = found.map_err(|error| Refused::from(error.msg))?;
             // A directory that cannot be read may have the file with the password.
             let found = found.collect::<Result<Vec<PathBuf>, _>>();
             found.map_err(|error| Refused::from(error.to_string().as_str()))?
         } else {
-            vec![path]
+            vec![self.start.join(&self.base).join(pattern)]
         };
         self.depth += 1;
         for path in paths {
@@ -333,6 +336,12 @@ fn addresses(text: &str) -> Result<String, Refused> {
     };
     let words = text.split_whitespace().map(resolve).collect::<Result<Vec<String>, Refused>>()?;
     Ok(words.join(" "))
+}
+
+/// Some settings of this server begin like the options of the modules that it has built in.
+fn is_of_module(name: &str) -> bool {
+    let has_prefix = OF_MODULES.iter().any(|prefix| name.starts_with(prefix));
+    name.contains('.') || has_prefix && Setting::find(name).is_none()
 }
 
 fn is_built_in(module: &str) -> bool {

@@ -19,9 +19,17 @@ pub fn rewritten<'a>(
     users: &Users,
 ) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let has_includes = lines.iter().any(|line| is_include(line));
     for name in changed {
         let new = match name {
+            "replicaof" if config.replicaof.is_none() && has_includes => {
+                vec!["replicaof no one".to_owned()]
+            }
             "replicaof" if config.replicaof.is_none() => Vec::new(),
+            // A line would add its points to those of an included file.
+            "save" if has_includes && !config.save.is_empty() => {
+                vec![line(name, "", false), directive(name, config)]
+            }
             _ => vec![directive(name, config)],
         };
         put(&mut lines, name, new);
@@ -34,17 +42,24 @@ pub fn rewritten<'a>(
     text
 }
 
-/// Replaces the first line of a setting by `new`, and removes the others. Adds `new` at the end if there is none.
+/// Replaces the first line of a setting by `new`, and removes the others. Adds `new` at the end if there is none,
+/// or if a later include could override it.
 fn put(lines: &mut Vec<String>, name: &str, new: Vec<String>) {
     let is_of = |line: &String| named(line).is_some_and(|found| found == name);
-    let place = lines.iter().position(is_of).unwrap_or_else(|| {
+    let is_final = |place: &usize| !lines[*place..].iter().any(|line| is_include(line));
+    let first = lines.iter().position(is_of).filter(is_final);
+    lines.retain(|line| !is_of(line));
+    let place = first.unwrap_or_else(|| {
         if !new.is_empty() && !lines.iter().any(|line| line == HEADING) {
             lines.push(HEADING.to_owned());
         }
         lines.len()
     });
-    lines.retain(|line| !is_of(line));
     lines.splice(place..place, new);
+}
+
+fn is_include(line: &str) -> bool {
+    named(line).is_some_and(|name| name == "include")
 }
 
 /// The setting that a line sets, by the name that `CONFIG SET` notes.

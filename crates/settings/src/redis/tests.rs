@@ -181,7 +181,7 @@ fn what_this_server_lacks_ends_the_start() {
         (&["/missing.conf", "--sentinel"], "two ways on"),
         (&["--sentinel monitor", "main", "host", "6379", "2"], "two ways on"),
         (&["--tls-auth-clients-user", "CN"], "a certificate cannot log a client in"),
-        (&["--search-timeout", "5"], "modules cannot be loaded"),
+        (&["--search-workers", "5"], "modules cannot be loaded"),
         (&["--test-memory", "5"], "--test-memory is not supported"),
         (&["--redisbloom.error", "1"], "modules cannot be loaded"),
         (&["--prot", "1"], "no setting is called `prot`; did you mean `port`?"),

@@ -23,6 +23,9 @@ macro_rules! file_names {
                 if text.contains('/') {
                     return Err(Refusal::other($refusal));
                 }
+                if text.contains('\0') {
+                    return Err(Refusal::other("a file name cannot have a null character"));
+                }
                 Ok($type(text.to_owned()))
             }
 

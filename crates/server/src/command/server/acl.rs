@@ -17,6 +17,7 @@ use aryavarth_resp::{Args, Reply};
 
 use super::cluster_wide;
 use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::users::AMBIGUOUS;
 use crate::cluster_wide::{peer_port, users as shared_users};
 use crate::command::{Command, registry};
 use crate::run::ServerContext;
@@ -201,9 +202,14 @@ fn set_user(
     }
     let rules: Vec<&[u8]> = args.iter().skip(3).collect();
     let acl = &cx.server().acl;
-    if let Some(user) = acl.get(&args[2]) {
-        let changed = acl.draft(&args[2], Basis::Existing(user), &rules);
-        peer_port::check_user(&cx.server().shared, &changed.map_err(CommandError::because)?)?;
+    let known = acl.get(&args[2]);
+    let changed = acl.draft(&args[2], known.clone().map_or(Basis::New, Basis::Existing), &rules);
+    let changed = changed.map_err(CommandError::because)?;
+    if known.is_some() {
+        peer_port::check_user(&cx.server().shared, &changed)?;
+    }
+    if !acl.reads_back(&changed) {
+        return Err(AMBIGUOUS);
     }
     acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
     reply.ok();
