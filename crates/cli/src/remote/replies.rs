@@ -31,6 +31,10 @@ pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
         "WRONGTYPE" => {
             failure.hinted(Exit::Input, "the value is not a string; `get --json` prints it")
         }
+        _ if error.to_string().ends_with("bulk length") => failure.hinted(
+            Exit::Refused,
+            "the request exceeds proto-max-bulk-len or max-arguments of the server: raise that setting",
+        ),
         _ => failure,
     }
 }

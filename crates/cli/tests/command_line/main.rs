@@ -11,6 +11,7 @@ mod fake;
 mod following;
 mod hostile_server;
 mod large_collections;
+mod limits;
 mod listing;
 mod pipes;
 mod read_only;
@@ -43,11 +44,17 @@ fn redis_cli() -> Command {
 /// A directory of its own for one test. The store is in `store`, which does not exist at first.
 struct Place {
     directory: TempDir,
+    /// Options of each server on this place.
+    settings: &'static [&'static str],
 }
 
 impl Place {
     fn new() -> Place {
-        Place { directory: tempfile::tempdir().unwrap() }
+        Place::with(&[])
+    }
+
+    fn with(settings: &'static [&'static str]) -> Place {
+        Place { directory: tempfile::tempdir().unwrap(), settings }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -84,7 +91,7 @@ impl Place {
     /// As `serve`, with a TCP port.
     fn serve_on(&self, port: u16, settings: &[&str]) -> TestServer {
         let server = TestServer::new().set("dir", self.store().display()).set("port", port);
-        server.set("io-threads", 2).start_with(settings)
+        server.set("io-threads", 2).start_with(&[self.settings, settings].concat())
     }
 
     fn run(&self, arguments: &[&str]) -> Assert {

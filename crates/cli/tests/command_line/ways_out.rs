@@ -14,7 +14,7 @@ use crate::Place;
 /// Takes the data of the first node to the directory of the second, which has no store yet.
 type Way = fn(Node, &Place);
 
-const WAYS: &[(&str, Way)] = &[
+pub const WAYS: &[(&str, Way)] = &[
     ("SAVE", |from, to| save(from, to, "auto", b"REDIS0012")),
     ("SAVE for Valkey", |from, to| save(from, to, "valkey-9", b"VALKEY080")),
     ("append-only files at shutdown", append_only_files),
@@ -50,22 +50,27 @@ enum Size {
     Huge = 700,
 }
 
-struct Node {
+pub struct Node {
     server: TestServer,
-    client: Connection,
+    pub client: Connection,
     port: u16,
     place: Place,
-    sizes: Vec<Size>,
+    fill: Box<dyn Fn(&mut Connection)>,
 }
 
 impl Node {
-    fn start(place: Place) -> Node {
+    pub fn start(place: Place) -> Node {
         let (server, client, port) = serve(&place);
-        Node { server, client, port, place, sizes: Vec::new() }
+        Node { server, client, port, place, fill: Box::new(|_| ()) }
     }
 
     fn filled(sizes: &[Size]) -> Node {
-        let mut node = Node { sizes: sizes.to_vec(), ..Node::start(Place::new()) };
+        let sizes = sizes.to_vec();
+        Node::filled_by(Place::new(), move |client| sizes.iter().for_each(|it| fill(client, *it)))
+    }
+
+    pub fn filled_by(place: Place, fill: impl Fn(&mut Connection) + 'static) -> Node {
+        let mut node = Node { fill: Box::new(fill), ..Node::start(place) };
         node.refill();
         node
     }
@@ -73,7 +78,7 @@ impl Node {
     fn refill(&mut self) {
         run(&mut self.client, "FLUSHALL");
         run(&mut self.client, "FUNCTION FLUSH");
-        self.sizes.iter().for_each(|size| fill(&mut self.client, *size));
+        (self.fill)(&mut self.client);
     }
 
     fn url(&self) -> String {

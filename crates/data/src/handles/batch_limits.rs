@@ -106,6 +106,12 @@ impl BatchLimits<'_, '_, '_> {
         if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(TOO_MUCH) }
     }
 
+    /// Checks that a batch can contain an element of `length` bytes by itself.
+    pub(crate) fn check_element(&self, length: usize) -> CommandResult {
+        let is_clustered = self.cx.access.data.cluster.is_some();
+        if is_clustered && length as u64 > MAX_CLUSTERED { Err(TOO_MUCH) } else { Ok(()) }
+    }
+
     /// As [`check_elements`](BatchLimits::check_elements), for commands that can write the collection
     /// in another way if one batch cannot contain the changes.
     pub(crate) fn has_room_for_elements(

@@ -90,6 +90,7 @@ impl Collections<'_, '_, '_> {
                         outcome = self
                             .cx
                             .charge_write(bytes)
+                            .and_then(|()| self.cx.limits().check_element(value.len()))
                             .and_then(|()| self.write_ahead(&id.key(part, suffix), value));
                     }
                 });

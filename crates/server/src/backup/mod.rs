@@ -29,7 +29,8 @@ use self::shipping::write_logs;
 use crate::server::Server;
 
 /// The settings that a restore needs to accept all keys.
-pub(crate) const SETTINGS_OF_DATA: [&str; 2] = ["databases", "max-key-length"];
+pub(crate) const SETTINGS_OF_DATA: [&str; 3] =
+    ["databases", "max-key-length", "script-memory-limit"];
 /// Interval at which the threads look for new work.
 const TICK: Duration = Duration::from_millis(100);
 /// How long requests may delay a graceful shutdown.
@@ -93,7 +94,8 @@ fn now() -> u64 {
 /// The values of [`SETTINGS_OF_DATA`], one in each line.
 pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
     let config = config.current();
-    let values = [u64::from(config.databases), config.max_key_length.0];
+    let values =
+        [u64::from(config.databases), config.max_key_length.0, config.script_memory_limit.0];
     SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
 }
 

@@ -14,8 +14,8 @@ use aryavarth_resp::Args;
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
 
-pub(crate) use self::store::{CatalogLock, CatalogStore};
-use crate::scripting::functions::Libraries;
+pub(crate) use self::store::{CatalogLock, CatalogStore, check_cluster_size};
+use crate::scripting::functions::{Libraries, Origin};
 
 /// Each write is compared with the prefixes of all indexes.
 const MAX_INDEXES: usize = 512;
@@ -42,7 +42,9 @@ impl Catalog {
     pub fn of_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
         let mut catalog = Catalog::default();
         for entry in decode(stored).map_err(CommandError::because)? {
-            let Err(error) = catalog.add(config, &entry, IfExists::Replace) else { continue };
+            let Err(error) = catalog.add(config, &entry, IfExists::Replace, Origin::Stored) else {
+                continue;
+            };
             let name = entry.name().escape_ascii();
             tracing::error!(%error, %name, "a library or an index cannot be loaded");
             if let Entry::Library(code) = &entry {
@@ -74,9 +76,10 @@ impl Catalog {
         config: &LiveConfig,
         entry: &Entry,
         if_exists: IfExists,
+        origin: Origin,
     ) -> CommandResult {
         match entry {
-            Entry::Library(code) => self.libraries.add(config, code, if_exists),
+            Entry::Library(code) => self.libraries.add(config, code, if_exists, origin),
             Entry::Index(index) => {
                 let mut definition = Definition::of_entry(index).map_err(command_error)?;
                 match (self.indexes.get(&definition.name), if_exists) {

@@ -16,8 +16,8 @@ use aryavarth_data::Data;
 use aryavarth_data::changes::records;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::Definition;
-use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
+use aryavarth_topology::{MAX_SETTING_VALUE, Topology};
 use aryavarth_values::catalog::{Entry, decode, encode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -28,6 +28,13 @@ use crate::psync::primary::state::Primary;
 use crate::topology_settings;
 
 pub(crate) use self::transaction::CatalogLock;
+
+/// Maximum bytes of the catalog of a cluster. A restore keeps it in one setting, in Base64, after a header
+/// of less than 64 bytes.
+const MAX_CLUSTERED: usize = (MAX_SETTING_VALUE - 64) / 4 * 3;
+const TOO_LARGE_FOR_CLUSTER: CommandError = CommandError::text(
+    "ERR the functions and indexes are too long for a cluster: together they have less than 384 KiB",
+);
 
 #[derive(Default)]
 pub(crate) struct CatalogStore {
@@ -122,7 +129,7 @@ impl CatalogStore {
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
             let catalog = self.changed(data, &change)?;
-            Ok(setting_of(&catalog.to_stored()?))
+            setting_of(&catalog.to_stored()?)
         });
         self.announce(data, primary, cluster, outcome)
     }
@@ -205,8 +212,14 @@ fn entries_of_setting(setting: Option<&str>) -> Result<Vec<Entry>, CommandError>
 }
 
 /// An empty catalog needs no setting.
-fn setting_of(stored: &[u8]) -> Option<String> {
-    (stored != encode(&[])).then(|| BASE64.encode(stored))
+fn setting_of(stored: &[u8]) -> Result<Option<String>, CommandError> {
+    check_cluster_size(stored)?;
+    Ok((stored != encode(&[])).then(|| BASE64.encode(stored)))
+}
+
+/// The same limit applies to each change and to a restore, so a cluster can restore its backups.
+pub(crate) fn check_cluster_size(stored: &[u8]) -> CommandResult {
+    if stored.len() > MAX_CLUSTERED { Err(TOO_LARGE_FOR_CLUSTER) } else { Ok(()) }
 }
 
 fn invalid(error: CommandError) -> CommandError {

@@ -28,13 +28,14 @@ use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{LiveConfig, Switch};
-use aryavarth_topology::{Database, MAX_SETTING_VALUE};
+use aryavarth_topology::Database;
 use aryavarth_values::catalog::IfExists;
 
 pub(crate) use self::loader::Loader;
 use self::mark::{Mark, Phase};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, check_cluster_size};
 use crate::loading::Loading;
+use crate::scripting::functions::Origin;
 use crate::server::Server;
 
 /// Interval between checks of the mark.
@@ -123,10 +124,8 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
     let catalog = compile(&server.config, staging)?.to_stored()?;
     let new = old.in_phase(Phase::Removing).with_catalog(&catalog);
-    if server.cluster.is_some() && new.text().len() > MAX_SETTING_VALUE {
-        return Err(CommandError::text(
-            "ERR the functions and indexes of the new data are too long for a cluster",
-        ));
+    if server.cluster.is_some() {
+        check_cluster_size(&catalog)?;
     }
     check_room(&server.data, staging)?;
     mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
@@ -154,7 +153,7 @@ fn check_room(data: &Data, staging: &Staging) -> CommandResult {
 fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
     for entry in staging.entries().iter() {
-        match catalog.add(config, entry, IfExists::Replace) {
+        match catalog.add(config, entry, IfExists::Replace, Origin::Stored) {
             Err(error) if config.current().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped: a library or an index");
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
 use aryavarth_os::process::thread_cpu_time;
@@ -17,9 +18,29 @@ use super::with_interpreter;
 
 /// Maximum size of a block of memory that a library allocates while it is loaded, in bytes.
 const LONGEST_BLOCK: usize = 16 << 20;
-/// The CPU time that a library may use while it is loaded. Waiting for a CPU does not
-/// count: an accepted library must load again on a busy machine, in each thread and at each start.
-const LOADING_TIME: Duration = Duration::from_millis(500);
+
+/// Where a library comes from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin {
+    Client,
+    /// A server has accepted it: it is in the store, a file, a backup or the stream of a source.
+    Stored,
+}
+
+impl Origin {
+    pub fn of(sender: Sender) -> Origin {
+        if sender.is_trusted() { Origin::Stored } else { Origin::Client }
+    }
+
+    /// The CPU time that a library may use while it is loaded. An accepted library must load again in
+    /// each thread and at each start, also on a slower machine. Waiting for a CPU does not count.
+    fn loading_time(self) -> Duration {
+        match self {
+            Origin::Client => Duration::from_millis(500),
+            Origin::Stored => Duration::from_secs(5),
+        }
+    }
+}
 
 /// A library with its functions.
 #[derive(Debug)]
@@ -64,7 +85,13 @@ impl Libraries {
     ///
     /// # Errors
     /// If it cannot be loaded, or a name is taken.
-    pub fn add(&mut self, config: &LiveConfig, code: &[u8], if_exists: IfExists) -> CommandResult {
+    pub fn add(
+        &mut self,
+        config: &LiveConfig,
+        code: &[u8],
+        if_exists: IfExists,
+        origin: Origin,
+    ) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::because)?;
         let name = library.name().to_owned();
         // An RDB file would have two libraries of one name, and Redis would not load it.
@@ -75,7 +102,7 @@ impl Libraries {
         if old.is_some() && if_exists == IfExists::Refuse {
             return Err(CommandError::because(format!("Library '{name}' already exists")));
         }
-        let loaded = load(config, library)?;
+        let loaded = load(config, library, origin)?;
         let is_taken =
             |info: &&FunctionInfo| self.find_by(|name| name == info.name.as_bytes()).is_some();
         if let Some(info) = loaded.functions.iter().find(is_taken) {
@@ -107,26 +134,33 @@ impl Libraries {
     }
 }
 
-fn load(config: &LiveConfig, library: Library) -> Result<Loaded, CommandError> {
-    let functions = with_interpreter(config, |interpreter| load_into(interpreter, &library))?;
+fn load(config: &LiveConfig, library: Library, origin: Origin) -> Result<Loaded, CommandError> {
+    let functions =
+        with_interpreter(config, |interpreter| load_into(interpreter, &library, origin))?;
     Ok(Loaded { functions: functions.map_err(CommandError::because)?, library })
 }
 
 fn load_into(
     interpreter: &mut Interpreter,
     library: &Library,
+    origin: Origin,
 ) -> Result<Vec<FunctionInfo>, String> {
-    interpreter.load(library, &mut LoadingHost::new())
+    interpreter.load(library, &mut LoadingHost::new(origin))
 }
 
-/// Loads a library that another thread has loaded, unless this interpreter has it. That takes as
-/// long as it may take for `FUNCTION LOAD`, whatever the time limit of the function.
+/// Loads a library that another thread has loaded, unless this interpreter has it. The time limit
+/// of the function does not apply to that.
 pub(crate) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
-    if interpreter.has(library) { Ok(()) } else { load_into(interpreter, library).map(drop) }
+    if interpreter.has(library) {
+        Ok(())
+    } else {
+        load_into(interpreter, library, Origin::Stored).map(drop)
+    }
 }
 
 /// While a library is loaded, it can run no commands.
 struct LoadingHost {
+    limit: Duration,
     since: Duration,
     cpu_time_before: Duration,
     /// Each thread loads the library, and must get the same numbers.
@@ -134,8 +168,9 @@ struct LoadingHost {
 }
 
 impl LoadingHost {
-    fn new() -> LoadingHost {
+    fn new(origin: Origin) -> LoadingHost {
         LoadingHost {
+            limit: origin.loading_time(),
             since: clock::monotonic(),
             cpu_time_before: thread_cpu_time(),
             random: Random::default(),
@@ -158,8 +193,8 @@ impl Host for LoadingHost {
 
     fn check(&mut self) -> Verdict {
         // The monotonic clock is cheaper to read.
-        let has_time = clock::monotonic().saturating_sub(self.since) < LOADING_TIME
-            || thread_cpu_time().saturating_sub(self.cpu_time_before) < LOADING_TIME;
+        let has_time = clock::monotonic().saturating_sub(self.since) < self.limit
+            || thread_cpu_time().saturating_sub(self.cpu_time_before) < self.limit;
         if has_time { Verdict::Continue } else { Verdict::Stop }
     }
 
@@ -182,8 +217,8 @@ mod tests {
 
     #[test]
     fn a_pause_of_the_thread_does_not_count_as_loading_time() {
-        let mut host = LoadingHost::new();
-        host.since = host.since.saturating_sub(LOADING_TIME);
+        let mut host = LoadingHost::new(Origin::Client);
+        host.since = host.since.saturating_sub(host.limit);
         assert_eq!(host.check(), Verdict::Continue);
     }
 }

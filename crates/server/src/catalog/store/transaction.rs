@@ -75,7 +75,7 @@ impl CatalogLock<'_> {
             cluster,
             FUNCTIONS_SETTING,
             self.setting,
-            setting_of(stored),
+            setting_of(stored)?,
         );
         self.store.announce(data, primary, cluster, outcome)
     }

@@ -9,6 +9,7 @@ use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_containment::contain;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_lua::Library;
@@ -22,7 +23,7 @@ use crate::command::Command;
 use crate::command::registry::RESOLVER;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
-use crate::scripting::functions::{Libraries, Loaded};
+use crate::scripting::functions::{Libraries, Loaded, Origin};
 use crate::scripting::running::Kind;
 use crate::search::permission::Permissions;
 use crate::server::Server;
@@ -195,12 +196,12 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let code = args[last].to_vec();
     let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
     let library = Library::new(&code).map_err(CommandError::because)?;
-    let name = library.name().to_owned();
+    let (name, origin) = (library.name().to_owned(), Origin::of(cx.session.sender()));
     let add = move |server: &Server, catalog: &mut Catalog| {
         check_not_closing(&server.data)?;
         let entry = rdb::entry_of_library(code.clone());
         let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
-        catalog.add(&server.config, &entry, if_exists)
+        catalog.add(&server.config, &entry, if_exists, origin)
     };
     change(cx, reply, add, Some(name))
 }
@@ -308,17 +309,16 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
     }
-    let longest = cx.server().config.hot().max_value_length();
     let payload = args[2].to_vec();
     // Backups and the stream for replicas bring the whole catalog. A client means only functions.
+    let origin = Origin::of(cx.session.sender());
     let is_whole = cx.session.sender().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
     let add = move |server: &Server, catalog: &mut Catalog| {
-        let entries = if is_whole {
-            catalog::decode(&payload)
-        } else {
-            rdb::decode_functions(&payload, longest)
-        };
+        let entries = contain("payload of FUNCTION RESTORE", || match is_whole {
+            true => catalog::decode(&payload),
+            false => rdb::decode_functions(&payload, catalog::MAX_BYTES),
+        })?;
         match (flushes, is_whole) {
             (true, true) => *catalog = Catalog::default(),
             (true, false) => catalog.libraries = Libraries::default(),
@@ -335,7 +335,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
                 }
             }
             check_not_closing(&server.data)?;
-            catalog.add(&server.config, &entry, if_exists)?;
+            catalog.add(&server.config, &entry, if_exists, origin)?;
         }
         Ok(())
     };

@@ -16,6 +16,7 @@ use crate::catalog::{Catalog, INDEX_EXISTS, index_of_arguments};
 use crate::command::Command;
 use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
+use crate::scripting::functions::Origin;
 use crate::search::call::call_of;
 use crate::search::permission::{Permissions, check_access};
 use crate::search::request::{DuringSearch, SearchRequest};
@@ -331,7 +332,9 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         // A change would replace a stored catalog that is invalid.
         server.catalog.current(&server.data)?;
         server.catalog.change(&server.data, &server.primary, |catalog| {
-            permissions.guard_entries(catalog, |it| it.add(&server.config, &entry, if_exists))
+            permissions.guard_entries(catalog, |it| {
+                it.add(&server.config, &entry, if_exists, Origin::Client)
+            })
         })
     })
 }
