@@ -188,6 +188,20 @@ fuzzing() {
     done
 }
 
+# A number of commands instead of a time, so that a faster machine sends the same ones.
+fuzzed_servers() {
+    need_programs python3
+    build_programs
+    fuzz/server/run --programs "$PROGRAMS" --seeds 0..3
+    fuzz/server/run --programs "$PROGRAMS" --seeds 19..20
+    fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 2000 --topology replicated
+    touch "$SCRATCH/planted"
+    if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted fuzz/server/run --programs "$PROGRAMS" --seeds 0..1 >"$SCRATCH/report" 2>&1; then
+        fail "the fuzzer has missed a panic"
+    fi
+    grep -aq 'FAILED.*planted panic' "$SCRATCH/report" || fail "$(cat "$SCRATCH/report")"
+}
+
 fuzzed_servers_with_fresh_seeds() {
     need_programs python3
     build_optimised
