@@ -43,6 +43,7 @@ fn entries_of(items: Vec<Item>) -> BTreeMap<(u64, String), Entry> {
             }
             Item::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
             Item::Unsupported(data) => panic!("{data}"),
+            Item::More(_) => panic!("the reader has no pieces"),
         }
     }
     found

@@ -17,7 +17,7 @@ use aryavarth_values::types::ValueType;
 
 use super::parse::{self, End};
 use crate::psync::replica::fuzzing::{discover, follow};
-use crate::rdb_files::command_for;
+use crate::rdb_files::commands_for;
 use crate::server::Server;
 use crate::startup::start_committer;
 use crate::worker::{IdleState, ManualWorker};
@@ -36,8 +36,8 @@ pub fn rdb(bytes: &[u8]) -> usize {
         let Item::Entry(entry) = item else { continue };
         let Value::Object(object) = &entry.value else { continue };
         let uses = uses_of(object.value_type());
-        let restore = command_for(Item::Entry(Box::new(Entry { key: b"k".to_vec(), ..*entry })));
-        restore.expect("it has a value").pack_into(&mut packed);
+        let restore = commands_for(Item::Entry(Box::new(Entry { key: b"k".to_vec(), ..*entry })));
+        restore.expect("it has a value")[0].pack_into(&mut packed);
         for line in uses.split(", ").chain(["PTTL k", "DUMP k", "DEL k"]) {
             line.split(' ').collect::<Command>().pack_into(&mut packed);
         }

@@ -6,6 +6,7 @@ use std::io;
 use aryavarth_connections::net::Workers;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
+use aryavarth_values::dump;
 use aryavarth_values::rdb::{self, Entry, Item, Unsupported};
 
 use super::own_connection::{OwnConnection, connect_to_self};
@@ -146,12 +147,13 @@ impl<'d> Applier<'d> {
     }
 }
 
-/// The command that adds a part of an RDB file, or why there is none.
+/// The commands that add a part of an RDB file.
 ///
 /// # Errors
 /// What is wrong with the value.
-pub(crate) fn command_for(item: Item) -> Result<Command, String> {
-    match item {
+pub(crate) fn commands_for(item: Item) -> Result<Vec<Command>, String> {
+    let command = match item {
+        Item::More(piece) => return append(*piece),
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
         Item::Entry(entry) => restore(*entry),
@@ -159,24 +161,39 @@ pub(crate) fn command_for(item: Item) -> Result<Command, String> {
             "a file cannot bring {data}; `aryavarth migrate` takes indexes from a running Redis"
         )),
         Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
-    }
+    };
+    Ok(vec![command?])
 }
 
-fn restore(entry: Entry) -> Result<Command, String> {
-    let Entry { key, value, expires_at } = entry;
-    let payload = match value {
-        rdb::Value::Object(object) => rdb::encode(&object),
-        rdb::Value::Unsupported(name) => {
-            let key = key[..key.len().min(60)].escape_ascii();
-            return Err(format!("the key \"{key}\" has the type {name}, which this server lacks"));
-        }
-        rdb::Value::TooLong => {
-            return Err("a value is too long, or needs more than a third of the memory".to_owned());
-        }
-        rdb::Value::Malformed => return Err("a value is corrupt".to_owned()),
-    };
+fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
+    let mut commands = Vec::new();
+    let added = dump::append(&key, &object_of(&key, value)?, 0, &mut |command| {
+        commands.push(command);
+        Ok(())
+    });
+    added.map_err(|error| error.to_string())?;
+    commands.extend(expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at)));
+    Ok(commands)
+}
+
+fn restore(Entry { key, value, expires_at }: Entry) -> Result<Command, String> {
+    let payload = rdb::encode(&object_of(&key, value)?);
     let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);
     Ok(restore.arg("REPLACE").arg("ABSTTL"))
+}
+
+fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
+    match value {
+        rdb::Value::Object(object) => Ok(object),
+        rdb::Value::Unsupported(name) => {
+            let key = key[..key.len().min(60)].escape_ascii();
+            Err(format!("the key \"{key}\" has the type {name}, which this server lacks"))
+        }
+        rdb::Value::TooLong => {
+            Err("a value is too long, or needs more than a third of the memory".to_owned())
+        }
+        rdb::Value::Malformed => Err("a value is corrupt".to_owned()),
+    }
 }
 
 /// The error in a reply, which may be that of a transaction.
@@ -185,5 +202,65 @@ pub(crate) fn first_error(reply: &Value) -> Option<String> {
         Value::Error(error) => Some(error.to_string()),
         Value::Array(replies) => replies.iter().find_map(first_error),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_values::rdb::{Field, Object, RdbReader};
+
+    use super::*;
+
+    const COUNT: u64 = 2500;
+    const DEADLINE: u64 = 4_102_444_800_000;
+
+    /// The commands for a file with one expiring key, whose value is far too long for its reader.
+    fn commands_of(object: &Object) -> Vec<Vec<Vec<u8>>> {
+        let payload = rdb::encode_exactly(object);
+        // A payload ends with a version and a checksum.
+        let (kind, value) = payload[..payload.len() - 10].split_at(1);
+        let deadline = DEADLINE.to_le_bytes();
+        let file =
+            [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
+        let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
+        assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
+        let (mut reader, mut commands) = (reader().in_pieces(), Vec::new());
+        while let Some(item) = reader.read().unwrap() {
+            for command in commands_for(item).unwrap() {
+                aryavarth_write_path::Commands::each(&command.packed(), |words, _| {
+                    commands.push(words.iter().map(Vec::from).collect());
+                });
+            }
+        }
+        commands
+    }
+
+    #[test]
+    fn a_collection_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let names = || (0..COUNT).map(|number| format!("name {number:04}").into_bytes());
+        let field = |name| Field { name, value: b"v".to_vec(), expires_at: Some(DEADLINE - 1) };
+        for (object, write) in [
+            (Object::List(names().collect()), "RPUSH"),
+            (Object::Set(names().collect()), "SADD"),
+            (Object::SortedSet(names().map(|name| (name, 0.5)).collect()), "ZADD"),
+            (Object::Hash(names().map(field).collect()), "HSET"),
+        ] {
+            let commands = commands_of(&object);
+            let (first, last) = (&commands[0], &commands[commands.len() - 1]);
+            assert_eq!(first[..3], [&b"RESTORE"[..], b"k", b"0"]);
+            assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
+            let mut found = match rdb::decode(&first[3], usize::MAX).unwrap() {
+                Object::List(names) | Object::Set(names) => names,
+                Object::SortedSet(members) => members.into_iter().map(|it| it.0).collect(),
+                Object::Hash(fields) => fields.into_iter().map(|it| it.name).collect(),
+                other => panic!("{other:?}"),
+            };
+            let words = commands.iter().filter(|it| it[0] == write.as_bytes()).flatten();
+            found.extend(words.filter(|word| word.starts_with(b"name")).cloned());
+            assert!(found.into_iter().eq(names()), "{write}");
+            let mut deadlines = commands.iter().filter(|it| it[0] == b"HPEXPIREAT").peekable();
+            assert_eq!(deadlines.peek().is_some(), write == "HSET");
+            assert!(deadlines.all(|it| it[2] == (DEADLINE - 1).to_string().as_bytes()));
+        }
     }
 }

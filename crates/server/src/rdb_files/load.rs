@@ -20,7 +20,7 @@ use aryavarth_settings::Switch;
 use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
 
-use super::applier::{Applier, command_for};
+use super::applier::{Applier, commands_for};
 use super::found::Found;
 use crate::loading::Loading;
 use crate::server::Server;
@@ -119,7 +119,7 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
 /// Adds to the reason for a refusal how much else of the RDB file would be lost.
 fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
     let items = std::iter::from_fn(|| reader.read().ok().flatten());
-    match items.map(command_for).filter(Result::is_err).count() {
+    match items.map(commands_for).filter(Result::is_err).count() {
         0 => reason,
         others => format!("{reason}; further keys or data that cannot be kept: {others}"),
     }
@@ -164,13 +164,14 @@ impl Loader<'_> {
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
         let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
-            .within(memory_for_input());
+            .within(memory_for_input())
+            .in_pieces();
         loop {
             let offset = reader.offset();
             match reader.read() {
                 Ok(None) => break,
-                Ok(Some(item)) => match command_for(item) {
-                    Ok(command) => self.applier.add(&command, offset),
+                Ok(Some(item)) => match commands_for(item) {
+                    Ok(commands) => commands.iter().for_each(|it| self.applier.add(it, offset)),
                     Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
                     Err(detail) => return Err(self.refused(offset, with_others(detail, reader))),
                 },

@@ -29,7 +29,7 @@ pub(crate) mod state;
 mod store_copy;
 mod transfer;
 
-pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
+pub(crate) use applier::{Applier, Destination, Refused, cause_of, commands_for, first_error};
 pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load, memory_for_input};

@@ -54,7 +54,7 @@ impl Key<'_> {
                 let piece = piece?;
                 match number {
                     0 => add(self.restore(&piece, None))?,
-                    _ => self.append(&piece, offset, add)?,
+                    _ => append(&self.name, &piece, offset, add)?,
                 }
                 if let Object::String(bytes) = piece {
                     offset += bytes.len() as u64;
@@ -64,41 +64,9 @@ impl Key<'_> {
         };
         // Groups and producers come first, as only `RESTORE` keeps all that they know.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
-        large.pieces().try_for_each(|piece| self.append(&piece?, 0, add))?;
+        large.pieces().try_for_each(|piece| append(&self.name, &piece?, 0, add))?;
         let counters = self.begin("XSETID").arg(text(last_id)).arg("ENTRIESADDED");
         add(counters.number(entries_added).arg("MAXDELETEDID").arg(text(max_deleted_id)))
-    }
-
-    /// `offset` is the length of a string so far.
-    fn append(&self, piece: &Object, offset: u64, add: &mut Add<'_>) -> io::Result<()> {
-        match piece {
-            Object::String(bytes) => {
-                // Missing bytes are zeros, but the last one determines the length.
-                let zeros = bytes.iter().take(bytes.len() - 1).take_while(|it| **it == 0).count();
-                add(self.begin("SETRANGE").number(offset + zeros as u64).arg(&bytes[zeros..]))
-            }
-            Object::List(items) => add(items.iter().fold(self.begin("RPUSH"), Command::arg)),
-            Object::Set(members) => add(members.iter().fold(self.begin("SADD"), Command::arg)),
-            Object::SortedSet(members) => {
-                add(members.iter().fold(self.begin("ZADD"), |command, (member, score)| {
-                    command.arg(format!("{score:?}")).arg(member)
-                }))
-            }
-            Object::Hash(fields) => {
-                let set = self.begin("HSET");
-                add(fields.iter().fold(set, |set, field| set.arg(&field.name).arg(&field.value)))?;
-                fields.iter().try_for_each(|field| {
-                    let Some(at) = field.expires_at else { return Ok(()) };
-                    let expire = self.begin("HPEXPIREAT").number(at.min(LATEST_DEADLINE));
-                    add(expire.arg("FIELDS").number(1).arg(&field.name))
-                })
-            }
-            Object::Stream(stream) => stream.entries.iter().try_for_each(|entry| {
-                let command = self.begin("XADD").arg(text(entry.id));
-                add(entry.fields.iter().fold(command, |it, (name, value)| it.arg(name).arg(value)))
-            }),
-            Object::Module(_) => Err(malformed()),
-        }
     }
 
     fn restore(&self, object: &Object, expires_at: Option<u64>) -> Command {
@@ -108,6 +76,43 @@ impl Key<'_> {
 
     fn begin(&self, name: &str) -> Command {
         cmd(name).arg(&self.name)
+    }
+}
+
+/// Calls `add` with the commands that add a piece to the value of `key`.
+/// `offset` is the length of a string so far.
+///
+/// # Errors
+/// Those of `add`, or if the piece is of a module type.
+pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io::Result<()> {
+    let begin = |name: &str| cmd(name).arg(key);
+    match piece {
+        Object::String(bytes) => {
+            // Missing bytes are zeros, but the last one determines the length.
+            let zeros = bytes.iter().take(bytes.len() - 1).take_while(|it| **it == 0).count();
+            add(begin("SETRANGE").number(offset + zeros as u64).arg(&bytes[zeros..]))
+        }
+        Object::List(items) => add(items.iter().fold(begin("RPUSH"), Command::arg)),
+        Object::Set(members) => add(members.iter().fold(begin("SADD"), Command::arg)),
+        Object::SortedSet(members) => {
+            add(members.iter().fold(begin("ZADD"), |command, (member, score)| {
+                command.arg(format!("{score:?}")).arg(member)
+            }))
+        }
+        Object::Hash(fields) => {
+            let set = begin("HSET");
+            add(fields.iter().fold(set, |set, field| set.arg(&field.name).arg(&field.value)))?;
+            fields.iter().try_for_each(|field| {
+                let Some(at) = field.expires_at else { return Ok(()) };
+                let expire = begin("HPEXPIREAT").number(at.min(LATEST_DEADLINE));
+                add(expire.arg("FIELDS").number(1).arg(&field.name))
+            })
+        }
+        Object::Stream(stream) => stream.entries.iter().try_for_each(|entry| {
+            let command = begin("XADD").arg(text(entry.id));
+            add(entry.fields.iter().fold(command, |it, (name, value)| it.arg(name).arg(value)))
+        }),
+        Object::Module(_) => Err(malformed()),
     }
 }
 

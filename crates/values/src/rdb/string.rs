@@ -18,7 +18,7 @@ use crate::integer::{self, Text};
 
 const LENGTH_14: u8 = 0b0100_0000;
 const LENGTH_32: u8 = 0b1000_0000;
-const LENGTH_64: u8 = 0b1000_0001;
+pub(super) const LENGTH_64: u8 = 0b1000_0001;
 const INTEGER_8: u8 = 0b1100_0000;
 const INTEGER_16: u8 = 0b1100_0001;
 const INTEGER_32: u8 = 0b1100_0010;

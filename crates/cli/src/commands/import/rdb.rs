@@ -154,7 +154,7 @@ impl Loader<'_, '_> {
                 Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
                     self.store(*entry)?
                 }
-                Item::Entry(_) => {}
+                Item::Entry(_) | Item::More(_) => {}
                 Item::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
             }
             seen += 1;

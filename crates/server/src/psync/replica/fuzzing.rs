@@ -12,7 +12,7 @@ use super::discovery::{Contact, Discovery};
 use super::expiry::Pace;
 use super::link::{Answer, Conversation, Link};
 use super::{Master, Source};
-use crate::rdb_files::command_for;
+use crate::rdb_files::commands_for;
 
 /// Answers in short pieces, whatever it is asked.
 struct Recorded(Cursor<Vec<u8>>);
@@ -56,7 +56,7 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
         let length = input.snapshot_length().ok()?;
         let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;
         while let Some(item) = snapshot.read().ok()? {
-            command_for(item).ok()?.pack_into(&mut packed);
+            commands_for(item).ok()?.iter().for_each(|command| command.pack_into(&mut packed));
             count += 1;
         }
         input.snapshot_end(length).ok()?;

@@ -15,7 +15,7 @@ use super::Source;
 use super::follow::{Failure, check, check_flush};
 use super::indexes::{self, Flushes};
 use super::link::{Conversation, Input};
-use crate::rdb_files::{Refused, command_for, memory_for_input};
+use crate::rdb_files::{Refused, commands_for, memory_for_input};
 use crate::replacement::Loader;
 use crate::server::Server;
 
@@ -36,7 +36,7 @@ pub(super) fn stage(
         |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
     let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
-    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()), 0);
+    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(), 0);
     let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
     while let Some(item) = snapshot.read()? {
         let offset = snapshot.offset();
@@ -52,8 +52,11 @@ pub(super) fn stage(
             }
             continue;
         }
-        match check_key(&item).and_then(|()| command_for(item)) {
-            Ok(command) => loader.add(&command.packed(), offset).map_err(refused)?,
+        match check_key(&item).and_then(|()| commands_for(item)) {
+            Ok(commands) => commands
+                .iter()
+                .try_for_each(|it| loader.add(&it.packed(), offset))
+                .map_err(refused)?,
             Err(error) => check(&server.config, &[Refused { offset, error }])?,
         }
         if loader.is_full() {
@@ -75,7 +78,9 @@ pub(super) fn stage(
 
 fn check_key(item: &Item) -> Result<(), String> {
     match item {
-        Item::Entry(entry) if !(1..=MAX_KEY_LENGTH).contains(&entry.key.len()) => {
+        Item::Entry(entry) | Item::More(entry)
+            if !(1..=MAX_KEY_LENGTH).contains(&entry.key.len()) =>
+        {
             Err(format!("a key has {} bytes", entry.key.len()))
         }
         _ => Ok(()),

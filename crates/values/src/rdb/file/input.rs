@@ -49,6 +49,11 @@ impl<R: BufRead> Input<R> {
         self.room = Some(longest);
     }
 
+    /// Puts bytes before those that are kept.
+    pub(super) fn prepend(&mut self, bytes: &[u8]) {
+        self.kept.splice(..0, bytes.iter().copied());
+    }
+
     /// The bytes that were read since [`keep`](Input::keep). `None` if there were too many.
     pub(super) fn kept(&mut self) -> Option<&[u8]> {
         self.room.take().map(|_| self.kept.as_slice())

@@ -14,6 +14,7 @@
 mod extent;
 mod input;
 mod module;
+mod pieces;
 mod unsupported;
 mod writer;
 
@@ -23,6 +24,7 @@ use std::io::{self, BufRead};
 
 use self::extent::{N, Part, pass};
 use self::input::Input;
+use self::pieces::Rest;
 use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
@@ -87,6 +89,9 @@ pub enum Item {
     /// The code of a library of functions.
     Library(Vec<u8>),
     Entry(Box<Entry>),
+    /// Further elements of the last entry, if the reader has [pieces](RdbReader::in_pieces). Only the last
+    /// piece of a key has its deadline.
+    More(Box<Entry>),
     Unsupported(Unsupported),
 }
 
@@ -140,6 +145,9 @@ pub struct RdbReader<R> {
     keys_with_metadata: u64,
     /// What the search module has written, if that was the last data of a module.
     search_data: Option<Vec<u8>>,
+    has_pieces: bool,
+    /// The collection whose next piece follows.
+    rest: Option<Rest>,
     has_ended: bool,
 }
 
@@ -173,6 +181,8 @@ impl<R: BufRead> RdbReader<R> {
             stream_database: 0,
             keys_with_metadata: 0,
             search_data: None,
+            has_pieces: false,
+            rest: None,
             has_ended: false,
         })
     }
@@ -191,6 +201,11 @@ impl<R: BufRead> RdbReader<R> {
     pub fn within(self, memory: u64) -> RdbReader<R> {
         let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
         RdbReader { memory, longest, ..self }
+    }
+
+    /// A list, set, sorted set or hash that would be too long continues in [`Item::More`].
+    pub fn in_pieces(self) -> RdbReader<R> {
+        RdbReader { has_pieces: true, ..self }
     }
 
     /// What follows the end of the RDB file.
@@ -224,6 +239,9 @@ impl<R: BufRead> RdbReader<R> {
     pub fn read(&mut self) -> Result<Option<Item>, RdbError> {
         if self.has_ended {
             return self.read_end();
+        }
+        if let Some(rest) = self.rest.take() {
+            return Ok(Some(Item::More(Box::new(self.later_piece(rest)?))));
         }
         let mut expires_at = None;
         loop {
@@ -273,8 +291,8 @@ impl<R: BufRead> RdbReader<R> {
                     }
                 }
                 number => {
-                    let (key, value) = self.entry(number, offset)?;
-                    return Ok(Some(Item::Entry(Box::new(Entry { key, value, expires_at }))));
+                    let entry = self.entry(number, offset, expires_at)?;
+                    return Ok(Some(Item::Entry(Box::new(entry))));
                 }
             }
         }
@@ -288,22 +306,25 @@ impl<R: BufRead> RdbReader<R> {
         self.finish().map(|()| None)
     }
 
-    fn entry(&mut self, number: u8, offset: u64) -> Result<(Vec<u8>, Value), RdbError> {
+    fn entry(
+        &mut self,
+        number: u8,
+        offset: u64,
+        expires_at: Option<u64>,
+    ) -> Result<Entry, RdbError> {
         if number == read::kind::MODULE {
-            return Ok((self.string()?, self.module_value()?));
+            return Ok(Entry { key: self.string()?, value: self.module_value()?, expires_at });
         }
         if number == ARRAY && self.dialect == Dialect::Redis {
             let key = self.string()?;
             extent::pass_array(&mut self.input)?;
-            return Ok((key, Value::Unsupported("array".to_owned())));
+            return Ok(Entry { key, value: Value::Unsupported("array".to_owned()), expires_at });
         }
         let kind = self.dialect.kind(number);
         let parts = kind.and_then(|kind| Some((kind, extent::parts(kind)?)));
         let (kind, parts) = parts.ok_or(RdbError::Unknown { number, offset })?;
         let key = self.string()?;
-        self.input.keep(self.longest);
-        pass(parts, &mut self.input)?;
-        Ok((key, self.kept_value(|reader| read::object(kind, reader))))
+        self.first_piece((key, expires_at), kind, parts)
     }
 
     fn module_value(&mut self) -> Result<Value, RdbError> {
