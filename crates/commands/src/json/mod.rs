@@ -5,6 +5,7 @@ mod change;
 mod document;
 mod get;
 mod inspect;
+mod permission;
 mod set;
 
 use aryavarth_acl::spec::arg::{self, Argument};
@@ -28,31 +29,36 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("json.set", set::set)
         .arity(-4)
         .flags("write denyoom")
-        .key(1, "RW update")
+        .key(1, "RW access update variable_flags")
+        .key_flags_by(permission::to_update)
         .docs("Writes a document, or the values at a path", "1.0.0", WHOLE)
         .arguments(&[arg::KEY, PATH, VALUE, arg::NX_OR_XX]),
     Command::new("json.mset", set::mset)
         .arity(-4)
         .flags("write denyoom")
-        .keys_in(1, -1, 3, "RW update")
+        .keys_in(1, -1, 3, "RW access update variable_flags")
+        .key_flags_by(permission::to_update_several)
         .docs("Writes to several documents in one step", "2.6.0", ALL)
         .arguments(&[arg::block("triplet", &[arg::KEY, PATH, VALUE]).multiple()]),
     Command::new("json.merge", set::merge)
         .arity(-4)
         .flags("write denyoom")
-        .key(1, "RW update")
+        .key(1, "RW access update variable_flags")
+        .key_flags_by(permission::to_update)
         .docs("Patches the values at a path, as RFC 7396 says", "2.6.0", WHOLE)
         .arguments(&[arg::KEY, PATH, VALUE]),
     Command::new("json.del", set::del)
         .arity(-2)
         .flags("write")
-        .key(1, "RW delete")
+        .key(1, "RW access delete variable_flags")
+        .key_flags_by(permission::to_delete)
         .docs("Removes a document, or the values at a path", "1.0.0", WHOLE)
         .arguments(KEY_AND_PATH),
     Command::new("json.forget", set::del)
         .arity(-2)
         .flags("write")
-        .key(1, "RW delete")
+        .key(1, "RW access delete variable_flags")
+        .key_flags_by(permission::to_delete)
         .docs("Another name for JSON.DEL", "1.0.0", WHOLE)
         .arguments(KEY_AND_PATH),
     Command::new("json.get", get::get)

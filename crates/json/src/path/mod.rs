@@ -59,6 +59,17 @@ impl Path {
         Path::parse(std::str::from_utf8(text).map_err(malformed)?)
     }
 
+    /// Whether the path in `text` may have a filter, without the cost of parsing it. It is also true for
+    /// a quoted name with `[?`.
+    pub fn may_have_filter(text: &[u8]) -> bool {
+        let mut parts = text.split_inclusive(|byte| *byte == b'?');
+        let opens_filter = |part: &[u8]| {
+            part.strip_suffix(b"?").is_some_and(|before| before.trim_ascii_end().ends_with(b"["))
+        };
+        // A longer text is no path.
+        text.len() <= MAX_PATH_LENGTH && parts.any(opens_filter)
+    }
+
     /// The text that was parsed.
     pub fn as_str(&self) -> &str {
         &self.text
