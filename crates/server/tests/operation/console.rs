@@ -14,7 +14,8 @@ use super::certificates::{Authority, Files};
 use super::service::{Service, ask, connect};
 
 const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
-const JSON: &str = "Content-Type: application/json\r\n";
+/// The headers that the console's page adds to each request.
+const PAGE: &str = "Content-Type: application/json\r\nX-Console-Page: 1\r\n";
 
 /// Sends the same headers with each request.
 struct Browser<'s> {
@@ -24,7 +25,7 @@ struct Browser<'s> {
 
 impl<'s> Browser<'s> {
     fn new(service: &'s Service) -> Browser<'s> {
-        Browser::with(service, &format!("Host: localhost\r\n{JSON}"))
+        Browser::with(service, &format!("Host: localhost\r\n{PAGE}"))
     }
 
     fn with(service: &'s Service, headers: &str) -> Browser<'s> {
@@ -169,11 +170,11 @@ fn without_a_password_only_a_local_browser_reads_and_only_a_login_writes() {
         "Host: localhost\r\nX-Forwarded-For: 192.0.2.1\r\n",
         "Host: localhost\r\nOrigin: https://proxy.example\r\nSec-Fetch-Site: same-origin\r\n",
     ] {
-        let mut browser = Browser::with(&service, &format!("{headers}{JSON}"));
+        let mut browser = Browser::with(&service, &format!("{headers}{PAGE}"));
         assert_eq!(browser.run("TYPE k"), Err(401), "{headers}");
         assert_eq!(browser.log_in("default", ""), 403, "{headers}");
     }
-    let rebound = Browser::with(&service, &format!("Host: attacker.example\r\n{JSON}"));
+    let rebound = Browser::with(&service, &format!("Host: attacker.example\r\n{PAGE}"));
     assert_eq!(rebound.run("TYPE k"), Err(421));
 }
 
@@ -195,7 +196,7 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
         server.acl.failed_logins.wait(&attempt, later, &mut DelayedError::default(), || false);
     }
     let body = r#"{"user": "default", "password": "wrong"}"#;
-    let head = format!("Host: localhost\r\n{JSON}Content-Length: {}", body.len());
+    let head = format!("Host: localhost\r\n{PAGE}Content-Length: {}", body.len());
     let mut browser = connect(service.admin().port());
     write!(browser, "POST /api/session HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
     eventually("the login waits", || server.clients.traffic().received > 0);
@@ -231,16 +232,32 @@ fn the_console_does_not_bypass_client_certificates() {
 }
 
 #[test]
+fn a_request_that_a_local_application_is_tricked_into_has_no_user() {
+    let service = Service::start(&[("slowlog-log-slower-than", "0")]);
+    ask(&mut service.connect(), "GET hidden-key\r\n", "$-1\r\n");
+    assert!(Browser::new(&service).get("/api/activity").to_string().contains("hidden-key"));
+    // An application that fetches a URL, and one that calls a webhook.
+    for headers in ["", "Content-Type: application/json\r\n"] {
+        let mut tricked = Browser::with(&service, &format!("Host: localhost\r\n{headers}"));
+        let activity = tricked.get("/api/activity").to_string();
+        assert!(!activity.contains("hidden-key") && !activity.contains("127.0.0.1"), "{activity}");
+        assert!(matches!(tricked.type_line("SLOWLOG GET"), Err(401 | 403)));
+        assert!(matches!(tricked.run("TYPE hidden-key"), Err(401 | 403)));
+        assert_eq!(tricked.log_in("default", ""), 403);
+    }
+}
+
+#[test]
 fn requests_of_other_sites_are_refused() {
     let service = Service::start(&[PASSWORD]);
     let log_in = |headers: &str| {
         Browser::with(&service, &format!("Host: db:9121\r\n{headers}"))
             .log_in("default", PASSWORD.1)
     };
-    assert_eq!(log_in(&format!("Origin: http://db:9121\r\n{JSON}")), 200);
+    assert_eq!(log_in(&format!("Origin: http://db:9121\r\n{PAGE}")), 200);
     assert_eq!(log_in("Content-Type: text/plain\r\n"), 403);
     for header in ["Origin: http://db:8080", "Origin: null", "Sec-Fetch-Site: same-site"] {
-        assert_eq!(log_in(&format!("{header}\r\n{JSON}")), 403, "{header}");
+        assert_eq!(log_in(&format!("{header}\r\n{PAGE}")), 403, "{header}");
     }
 }
 
@@ -329,9 +346,13 @@ fn the_prompt_neither_administers_nor_waits() {
         DEBUG SLEEP 9, REPLICAOF a 1, EVAL return 1 k, EVAL_RO return 1 k, FCALL f 1 k, \
         FUNCTION FLUSH, CLUSTER REPAIR k, BLPOP k 0, XREAD block 0 STREAMS k $, WAIT 1 0, \
         SUBSCRIBE c, SSUBSCRIBE c, SPUBLISH c m, MONITOR, PSYNC ? -1, MULTI, WATCH k, AUTH x, \
-        HELLO 3, CLIENT REPLY OFF, CLIENT PAUSE 9999, FT.DROP i, FT.DROPINDEX i DD, FT.CONFIG GET *";
+        HELLO 3, CLIENT REPLY OFF, CLIENT PAUSE 9999, FT.DROP i, FT.DROPINDEX i DD, FT.CONFIG GET *, \
+        FT._DROPIFX i, FT._DROPINDEXIFX i DD";
     for line in refused.split(", ") {
         assert_eq!(browser.type_line(line), Err(403), "{line}");
+    }
+    for line in ["FT.CREATE i SCHEMA n TAG", "FT.DROPINDEX i"] {
+        assert_eq!(browser.type_line(line), Ok(json!({ "status": "OK" })), "{line}");
     }
     assert_eq!(browser.type_line("XREAD STREAMS k 0"), Ok(Value::Null));
 }
@@ -382,7 +403,7 @@ fn backups_are_listed_with_their_span_and_the_url_needs_a_permission() {
 fn the_console_can_be_closed_while_metrics_are_open() {
     for (reach, at_localhost) in [("local", 200), ("none", 403)] {
         let service = Service::start(&[PASSWORD, ("admin-console", reach)]);
-        let mut remote = Browser::with(&service, &format!("Host: 10.0.0.7:9121\r\n{JSON}"));
+        let mut remote = Browser::with(&service, &format!("Host: 10.0.0.7:9121\r\n{PAGE}"));
         for path in ["/", "/api/activity", "/api/history", "/api/events", "/api/backups"] {
             assert_eq!(remote.send("GET", path, "").0, 403, "{path}");
         }

@@ -115,10 +115,18 @@ pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
 /// reach further, so only a browser that could use that port as well is admitted.
 pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<(), Refusal> {
     admit_logins(config)?;
+    if !login.last_seen().needs_no_password() {
+        return Ok(());
+    }
+    if !browser.is_page {
+        return Err(Refusal::forbidden(
+            "A user without a password can log in only from the console's page.",
+        ));
+    }
     let config = config.current();
     // A listed name stands for a proxy, whose clients can claim to be local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
-    if login.last_seen().needs_no_password() && !reaches_port {
+    if !reaches_port {
         return Err(Refusal::forbidden(
             "A user without a password can log in only at localhost, and only if `port` is open \
              and `admin-hosts` is empty. Give the user a password.",

@@ -2,6 +2,9 @@
 //!
 //! The token of a session is in a header and not in a cookie, so another site cannot use a session.
 //! The checks here protect what needs no token: the login, and a server without a password.
+//!
+//! An application on this machine may fetch a URL, or call a webhook, that an attacker has chosen. It
+//! sends none of the console's own headers, so its request gets no user without a password.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,6 +21,8 @@ use super::Console;
 use super::json::Refusal;
 
 const TOKEN: &str = "x-console-token";
+/// The console's page sends this header with each request.
+const PAGE: &str = "x-console-page";
 /// Headers by which proxies name the client.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
@@ -33,6 +38,8 @@ pub struct Browser {
     pub ends: Ends,
     /// Whether it runs on this machine, and has loaded the page from a loopback address.
     pub is_local: bool,
+    /// Whether the request has a header that only the console's page sends.
+    pub is_page: bool,
     pub token: Option<String>,
 }
 
@@ -77,7 +84,8 @@ pub async fn identify(
         return Err(Refusal::forbidden("The request does not come from the console's page."));
     }
     let token = text(headers, TOKEN).map(str::to_owned);
-    let browser = Browser { ends, is_local: is_local(ends.peer.ip(), headers), token };
+    let is_page = headers.contains_key(PAGE) || token.is_some();
+    let browser = Browser { ends, is_local: is_local(ends.peer.ip(), headers), is_page, token };
     request.extensions_mut().insert(browser);
     Ok(next.run(request).await)
 }

@@ -88,6 +88,8 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
         _ => spec.flags.contains(Flags::BLOCKING),
     };
     let is_in = |categories| spec.categories.intersects(categories);
+    let keeps_keys = name == "ft.dropindex" && words.len() <= 2;
+    let may_remove_keys = spec.is_about_all_keys && spec.writes_all_keys() && !keeps_keys;
     if waits {
         Err(WAITS)
     } else if spec.subscribes || name == "monitor" {
@@ -96,7 +98,7 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
         Err(ADMINISTERS)
     } else if is_in(Categories::TRANSACTION.with(Categories::CONNECTION)) {
         Err(HAS_STATE)
-    } else if name == "ft.drop" || (name == "ft.dropindex" && words.len() > 2) {
+    } else if is_in(Categories::SEARCH) && may_remove_keys {
         Err(DROPS_KEYS)
     } else if spec.key_specs.is_empty() && !is_in(Categories::SEARCH) {
         Err(ADMINISTERS)

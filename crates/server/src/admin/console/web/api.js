@@ -10,7 +10,7 @@ const BATCH_CHARACTERS = 128 << 10;
 // `outcome` says what a request without an answer may have done.
 async function request(method, path, body, outcome = "") {
   const token = sessionStorage.getItem(TOKEN);
-  const headers = { "content-type": "application/json", ...(token && { "x-console-token": token }) };
+  const headers = { "content-type": "application/json", "x-console-page": "1", ...(token && { "x-console-token": token }) };
   const response = await fetch(path, { method, headers, body: JSON.stringify(body) }).catch(() => {
     throw new Error(`The server does not answer.${outcome}`);
   });
