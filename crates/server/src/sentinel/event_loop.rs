@@ -19,6 +19,7 @@ use mio::{Events, Poll, Token, Waker};
 
 use super::connection::{Connection, NextTurn};
 use super::events::Announcer;
+use super::eviction::victim;
 use super::failover::Failovers;
 use super::overview::Overview;
 use super::queries::Queries;
@@ -166,22 +167,14 @@ impl EventLoop {
                 if !origin.is_local() && self.server.is_protected() {
                     connection.refuse(PROTECTED);
                 }
-                if self.connections.len() >= config.sentinel_maxclients as usize {
-                    self.close_idlest();
+                if self.connections.len() >= config.sentinel_maxclients as usize
+                    && let Some(victim) = victim(&self.connections)
+                {
+                    self.connections.remove(&victim);
                 }
                 self.connections.insert(token, connection);
                 self.due.insert(token, now);
             }
-        }
-    }
-
-    /// Makes room for a connection. If new ones were refused instead, idle connections could keep
-    /// all clients from finding the leader.
-    fn close_idlest(&mut self) {
-        let connections = self.connections.iter();
-        let idlest = connections.min_by_key(|(_, it)| (it.session.has_logged_in, it.last_request));
-        if let Some((&token, _)) = idlest {
-            self.connections.remove(&token);
         }
     }
 }

@@ -24,6 +24,7 @@
 mod connection;
 mod event_loop;
 mod events;
+mod eviction;
 mod failover;
 #[cfg(feature = "simulation")]
 pub(crate) mod fuzzing;

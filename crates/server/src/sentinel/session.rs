@@ -57,7 +57,7 @@ pub enum After {
 #[derive(Debug)]
 pub struct Session {
     id: u64,
-    address: IpAddr,
+    pub address: IpAddr,
     protocol: Protocol,
     name: Option<Box<[u8]>>,
     /// Whether the client has sent the right `sentinel-password`, or the login of an operator.

@@ -177,6 +177,26 @@ fn idle_connections_make_room_and_the_password_is_checked() {
 }
 
 #[test]
+fn other_connections_do_not_push_out_subscribers() {
+    let watched = Watched::start(1, &["--sentinel-maxclients", "4"], Timeouts::Long);
+    let subscribe = || {
+        let mut subscriber = watched.connect(0);
+        subscriber.ask(&["SUBSCRIBE", "+switch-master"]).unwrap();
+        subscriber
+    };
+    let mut subscribers = [subscribe(), subscribe(), subscribe()];
+    let _silent: Vec<_> = (0..10).map(|_| watched.connect(0)).collect();
+    // Connections are accepted in order, so the reply follows the eviction of the silent ones.
+    assert_eq!(watched.ask(0, &["PING"]), Reply::Simple("PONG".into()));
+    for subscriber in &mut subscribers {
+        assert_eq!(texts(&subscriber.ask(&["PING"]).unwrap()), ["pong", ""]);
+    }
+    // Subscribers cannot keep other clients out either.
+    let _more: Vec<_> = (0..10).map(|_| subscribe()).collect();
+    assert_eq!(watched.ask(0, &["PING"]), Reply::Simple("PONG".into()));
+}
+
+#[test]
 fn a_user_with_the_permission_hands_the_leadership_over() {
     const FAILOVER: &str = "SENTINEL FAILOVER mymaster";
     let watched = Watched::start(3, &[], Timeouts::Long);
