@@ -57,9 +57,15 @@ impl Monitors {
         self.are_any.store(!by_worker.is_empty(), Ordering::Relaxed);
     }
 
-    /// Addresses a command of `client` to all monitors.
-    pub fn show(&self, client: &Client, caller: Caller, args: Args<'_>) -> Publication {
-        let line: Arc<[u8]> = line(client, caller, args).into_bytes().into();
+    /// Addresses a command of `client` to all monitors. `command` is its original name.
+    pub fn show(
+        &self,
+        client: &Client,
+        caller: Caller,
+        command: &'static str,
+        args: Args<'_>,
+    ) -> Publication {
+        let line: Arc<[u8]> = line(client, caller, command, args).into_bytes().into();
         let mut publication = Publication::default();
         for (worker, clients) in &*self.by_worker.read() {
             let (to, content) = (Arc::clone(clients), Content::Line(Arc::clone(&line)));
@@ -71,7 +77,7 @@ impl Monitors {
 
 /// A command as Redis shows it: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. The end of a very
 /// long one is left out.
-fn line(client: &Client, caller: Caller, args: Args<'_>) -> String {
+fn line(client: &Client, caller: Caller, command: &'static str, args: Args<'_>) -> String {
     let now = clock::wall();
     let address = match &client.origin {
         _ if caller == Caller::Script => "lua".to_owned(),
@@ -82,7 +88,7 @@ fn line(client: &Client, caller: Caller, args: Args<'_>) -> String {
     let database = client.database.load(Ordering::Relaxed);
     let mut line = format!("{seconds}.{micros:06} [{database} {address}]");
     for (number, word) in args.iter().enumerate() {
-        let word = redacted(args, number).unwrap_or(word);
+        let word = redacted(command, args, number).unwrap_or(word);
         let shown = word.len().min(MAX_LINE.saturating_sub(line.len()));
         line.push_str(" \"");
         quote(&word[..shown], &mut line);
@@ -122,16 +128,16 @@ mod tests {
     #[test]
     fn commands_are_shown_as_redis_does() {
         let client = Clients::default().add(Origin::File("/s".into()), 0, 0);
-        let shown = |words: &[&[u8]]| {
+        let shown = |command, words: &[&[u8]]| {
             let request = OwnedRequest::of(words.iter().copied());
-            let line = line(&client, Caller::Client, request.args());
+            let line = line(&client, Caller::Client, command, request.args());
             line.split_once(' ').unwrap().1.to_owned()
         };
         assert_eq!(
-            shown(&[b"SET", b"a", b"\"\x01\n\xff"]),
+            shown("set", &[b"SET", b"a", b"\"\x01\n\xff"]),
             "[0 unix:/s] \"SET\" \"a\" \"\\\"\\x01\\n\\xff\"\r\n"
         );
-        assert_eq!(shown(&[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
+        assert_eq!(shown("auth", &[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
     }
 
     #[test]
@@ -142,7 +148,10 @@ mod tests {
         assert!(!monitors.are_any());
         all.iter().for_each(|client| monitors.add(client));
         let request = OwnedRequest::of([&b"PING"[..]]);
-        assert_eq!(monitors.show(&all[0], Caller::Client, request.args()).deliveries.len(), 2);
+        assert_eq!(
+            monitors.show(&all[0], Caller::Client, "ping", request.args()).deliveries.len(),
+            2
+        );
         all.iter().for_each(|client| monitors.remove(client));
         assert!(!monitors.are_any());
     }

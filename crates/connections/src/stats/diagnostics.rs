@@ -71,9 +71,8 @@ impl Diagnostics {
 
     #[cold]
     fn note_slow(&self, took: Duration, slow: SlowCommand) {
-        // A name that `rename-command` has given is a secret.
         let spec = self.commands.of_request(slow.args.args());
-        let command = spec.map_or("(renamed)", |spec| spec.full_name);
+        let command = spec.map_or("(unknown)", |spec| spec.full_name);
         let slow = SlowCommand { id: self.slow_log.next_id(), took, command, ..slow };
         self.event_log.slow_command(&slow);
         self.slow_log.note(slow, self.config.hot().slow_commands());

@@ -93,13 +93,14 @@ impl SlowCommand {
     }
 }
 
-/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
-pub fn slow_words(args: Args<'_>) -> OwnedRequest {
+/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets. `command` is its
+/// original name.
+pub fn slow_words(command: &'static str, args: Args<'_>) -> OwnedRequest {
     let shown = if args.len() > SLOW_WORDS { SLOW_WORDS - 1 } else { args.len() };
     let bytes = args.bytes().min(SLOW_WORDS * SLOW_BYTES);
     let mut words = OwnedRequest::with_capacity(shown + 1, bytes);
     for (at, word) in args.iter().take(shown).enumerate() {
-        let word = redacted(args, at).unwrap_or(word);
+        let word = redacted(command, args, at).unwrap_or(word);
         match word.split_at_checked(SLOW_BYTES) {
             Some((start, rest)) if !rest.is_empty() => {
                 words.push([start, format!("... ({} more bytes)", rest.len()).as_bytes()]);

@@ -1,30 +1,31 @@
-//! Hides passwords and user rules in requests that are logged.
+//! Hides passwords, user rules and the names from `rename-command` in requests that are logged.
 
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The replacement for word `number` of a request; `None` if the word may be shown.
-pub fn redacted(args: Args<'_>, number: usize) -> Option<&'static [u8]> {
-    is_hidden(args, number).then_some(REDACTED)
+/// The replacement for word `number` of a request; `None` if the word may be shown. `command` is the
+/// original name of its command, as in `config|set`.
+pub fn redacted(command: &'static str, args: Args<'_>, number: usize) -> Option<&'static [u8]> {
+    let name = command.split_once('|').map_or(command, |(name, _)| name);
+    match number {
+        0 => (!args[0].eq_ignore_ascii_case(name.as_bytes())).then_some(name.as_bytes()),
+        _ => is_hidden(name, args, number).then_some(REDACTED),
+    }
 }
 
-fn is_hidden(args: Args<'_>, number: usize) -> bool {
-    if args.is(0, "AUTH") {
-        return number >= 1;
+fn is_hidden(name: &str, args: Args<'_>, number: usize) -> bool {
+    match name {
+        "auth" => true,
+        "hello" => is_login_of_hello(args, number),
+        "acl" => number >= 2 && !["LOG", "CAT", "GENPASS"].iter().any(|word| args.is(1, word)),
+        // CONFIG SET name value name value: the values are the odd ones.
+        "config" if args.is(1, "SET") || args.is(1, "CLUSTER-SET") => {
+            number >= 3 && number % 2 == 1 && is_secret(&args[number - 1])
+        }
+        _ => false,
     }
-    if args.is(0, "HELLO") {
-        return is_login_of_hello(args, number);
-    }
-    if args.is(0, "ACL") {
-        let shown = ["LOG", "CAT", "GENPASS"].iter().any(|word| args.is(1, word));
-        return number >= 2 && !shown;
-    }
-    // CONFIG SET name value name value: the values are the odd ones.
-    let sets = args.is(1, "SET") || args.is(1, "CLUSTER-SET");
-    let is_value = args.is(0, "CONFIG") && sets && number >= 3 && number % 2 == 1;
-    is_value && args.get(number - 1).is_some_and(is_secret)
 }
 
 /// Whether a word is one of the two after `AUTH`. Options must be parsed from the first one on, as
@@ -53,7 +54,10 @@ mod tests {
     fn shown(line: &str) -> String {
         let request = OwnedRequest::of(line.split(' ').map(str::as_bytes));
         let args = request.args();
-        let word = |number| match redacted(args, number) {
+        let command = ["auth", "hello", "config", "acl", "set"]
+            .into_iter()
+            .find(|name| args[0].eq_ignore_ascii_case(name.as_bytes()));
+        let word = |number| match redacted(command.unwrap(), args, number) {
             Some(_) => "***".to_owned(),
             None => String::from_utf8_lossy(&args[number]).into_owned(),
         };

@@ -272,7 +272,8 @@ impl Turn<'_> {
             Reply::new(&mut bytes, session.protocol()).error(&text);
         }
         self.access.queue(queue_id).waiters().remove(waiter);
-        self.note_served(&session, waiter.sent.as_ref().map_or(args, OwnedRequest::args));
+        let sent = waiter.sent.as_ref().map_or(args, OwnedRequest::args);
+        self.note_served(&session, registry::resolve(&sent).unwrap_or(spec), sent);
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
         }

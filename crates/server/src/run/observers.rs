@@ -52,20 +52,21 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if cx.session.sender().is_trusted() || notifier.is_congested() {
         return;
     }
-    let client = cx.session.client();
+    let (client, command) = (cx.session.client(), cx.spec.full_name);
     cx.after = match std::mem::replace(&mut cx.after, After::Nothing) {
         // `EXEC` follows its commands, which the job has yet to run.
         After::Job(job) if cx.spec.special == Special::Exec => {
             let (client, request) = (Arc::clone(client), OwnedRequest::copy(args));
             After::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
-                let line = server.notifier.monitors().show(&client, caller, request.args());
+                let line =
+                    server.notifier.monitors().show(&client, caller, command, request.args());
                 server.notifier.send(line);
                 result
             }))
         }
         other => {
-            cx.turn.unit.show(notifier, notifier.monitors().show(client, caller, args));
+            cx.turn.unit.show(notifier, notifier.monitors().show(client, caller, command, args));
             other
         }
     };

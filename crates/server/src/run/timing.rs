@@ -55,7 +55,9 @@ impl Turn<'_> {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
-        let slow = || may_be_slow.then(|| slow_command(session.client(), slow_words(args)));
+        let slow = || {
+            may_be_slow.then(|| slow_command(session.client(), slow_words(spec.full_name, args)))
+        };
         self.server.diagnostics.note_time(took, slow);
     }
 
@@ -70,12 +72,12 @@ impl Turn<'_> {
     }
 
     /// Records how long a command took that has waited for keys. It was counted before it waited.
-    pub(crate) fn note_served(&mut self, session: &Session, args: Args<'_>) {
+    pub(crate) fn note_served(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
         let (_, took) = self.end_of_run();
         let server = self.server;
-        server
-            .diagnostics
-            .note_time(took, || Some(slow_command(session.client(), slow_words(args))));
+        server.diagnostics.note_time(took, || {
+            Some(slow_command(session.client(), slow_words(spec.full_name, args)))
+        });
     }
 
     /// The same for a write whose reply waits for the log: `SLOWLOG` shows that wait once it is
@@ -89,7 +91,7 @@ impl Turn<'_> {
     ) {
         let took = self.note_waiting(spec, outcome);
         if let Some(slow_from) = self.server.config.hot().slow_from() {
-            output.keep_write(self.read_at, took >= slow_from, || slow_words(args));
+            output.keep_write(self.read_at, took >= slow_from, || slow_words(spec.full_name, args));
         }
     }
 
@@ -105,7 +107,8 @@ impl Turn<'_> {
         let (began, _) = self.end_of_run();
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
             && self.server.config.hot().slow_from().is_some();
-        let slow = may_be_slow.then(|| slow_command(session.client(), slow_words(args)));
+        let slow =
+            may_be_slow.then(|| slow_command(session.client(), slow_words(spec.full_name, args)));
         let awaited = self.awaited(session, kind);
         Unfinished { command: spec.id, began, awaited, outcome, slow }
     }

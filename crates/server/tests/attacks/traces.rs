@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use aryavarth_testkit::{Reply, TestServer};
 use serde_json::{Value, json};
 
 use super::process::{Server, words};
@@ -74,4 +75,43 @@ fn latency_spikes_are_logged() {
     client.ask(&words("EVAL for\ti=1,5e6\tdo\tend 0")).unwrap();
     let spikes = lines(&server, "latency spike", &["event", "milliseconds"]);
     assert!(spikes.iter().any(|it| it[0] == "command" && it[1].as_u64() >= Some(1)), "{spikes:?}");
+}
+
+#[test]
+fn renamed_commands_leave_neither_passwords_nor_their_new_names() {
+    let setup = TestServer::new().set("slowlog-log-slower-than", 0);
+    std::fs::create_dir(setup.store()).unwrap();
+    let renames = ["AUTH", "HELLO", "CONFIG", "ACL", "SET"]
+        .map(|name| format!("--rename-command {name} hidden-{name}"));
+    let link = setup.path().join("redis-server");
+    let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
+    let server = setup.start_after(&as_redis, &renames.each_ref().map(String::as_str));
+    let (mut client, mut monitor) = (server.client(), server.client());
+    monitor.ask(&["MONITOR"]).unwrap();
+    for line in [
+        "hidden-ACL SETUSER alice on >hunter1 ~* +@all",
+        "hidden-CONFIG SET masterauth hunter2",
+        "hidden-AUTH alice hunter1",
+        "hidden-HELLO 2 AUTH alice hunter1",
+        "hidden-SET last 1",
+    ] {
+        let reply = client.ask(&Vec::from_iter(line.split(' '))).unwrap();
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
+    }
+    let mut shown = flat(&client.ask(&["SLOWLOG", "GET", "100"]).unwrap());
+    assert!(shown.contains("config SET masterauth (redacted)"), "{shown}");
+    while !shown.ends_with(r#""last" "1""#) {
+        shown += &flat(&monitor.reply().unwrap());
+    }
+    assert!(!shown.contains("hunter") && !shown.contains("hidden"), "{shown}");
+}
+
+/// The strings of a reply, with spaces between them.
+fn flat(reply: &Reply) -> String {
+    match reply {
+        Reply::Array(items) => Vec::from_iter(items.iter().map(flat)).join(" "),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Simple(text) => text.clone(),
+        _ => String::new(),
+    }
 }
