@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Maximum length of a user's name, in bytes. Each connection, and each entry of a log, has a copy.
+pub(super) const LONGEST_NAME: usize = 1024;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
     /// It is no rule, or its pattern has a space in it.
@@ -56,6 +59,8 @@ impl std::error::Error for RuleError {}
 pub enum SetUserError {
     /// The name has a space or a null character in it.
     Name,
+    /// The name is too long.
+    LongName,
     /// A rule cannot be taken: which, and why.
     Rule(String, RuleError),
     /// A selector that begins so does not end.
@@ -66,6 +71,7 @@ impl fmt::Display for SetUserError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SetUserError::Name => f.write_str("Usernames can't contain spaces or null characters"),
+            SetUserError::LongName => write!(f, "names of users have at most {LONGEST_NAME} bytes"),
             SetUserError::Rule(rule, error) => {
                 write!(f, "Error in ACL SETUSER modifier '{rule}': {error}")
             }

@@ -11,7 +11,7 @@ use super::error::SetUserError;
 use super::selector::has_spaces;
 use super::shared::Saved;
 use super::store::{AclStore, DEFAULT, UserSet};
-use super::user::{User, UserId, lossy};
+use super::user::{User, UserId, check_name, lossy};
 use crate::spec::CommandList;
 
 /// Why a file cannot be read, applied or written. Nothing has changed.
@@ -148,6 +148,7 @@ fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Opt
     if has_spaces(name) {
         return Err(format!("username '{}' contains invalid characters", lossy(name)));
     }
+    check_name(name).map_err(|error| error.to_string())?;
     if users.contains(name) {
         return Err(format!("duplicate user '{}'", lossy(name)));
     }
@@ -159,7 +160,7 @@ fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Opt
         SetUserError::Parenthesis(start) => {
             format!("unmatched parenthesis in selector definition starting at '{start}'")
         }
-        SetUserError::Name => error.to_string(),
+        SetUserError::Name | SetUserError::LongName => error.to_string(),
     })?;
     Ok(Some(user))
 }

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use super::error::SetUserError;
 use super::password::PasswordDigest;
-use super::selector::has_spaces;
 use super::store::{AclStore, DEFAULT, UserSet};
-use super::user::{User, UserId, lossy};
+use super::user::{User, UserId, check_name, lossy};
 
 /// `None` stands for a user that does not exist.
 #[derive(Clone, Debug)]
@@ -90,9 +89,7 @@ impl AclStore {
         basis: Basis,
         rules: &[R],
     ) -> Result<User, SetUserError> {
-        if has_spaces(name) {
-            return Err(SetUserError::Name);
-        }
+        check_name(name)?;
         let mut user = match basis {
             Basis::New => self.new_user(name),
             Basis::Existing(user) => User::clone(&user),

@@ -12,9 +12,8 @@ use super::error::SetUserError;
 use super::failures::FailedLogins;
 use super::log::AclLog;
 use super::password::PasswordDigest;
-use super::selector::has_spaces;
 use super::shared::SharedUsers;
-use super::user::{User, UserId};
+use super::user::{User, UserId, check_name};
 use crate::spec::CommandList;
 
 pub(super) const DEFAULT: &[u8] = b"default";
@@ -161,9 +160,7 @@ impl AclStore {
 
     /// `ACL SETUSER`: applies all rules, or none.
     pub fn set_user<R: AsRef<[u8]>>(&self, name: &[u8], rules: &[R]) -> Result<(), SetUserError> {
-        if has_spaces(name) {
-            return Err(SetUserError::Name);
-        }
+        check_name(name)?;
         self.change(|users| {
             let mut user = match users.by_name.get(name) {
                 Some(user) => User::clone(user),

@@ -259,6 +259,14 @@ fn merge_selectors<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, SetUserE
 }
 
 /// For messages.
+pub(super) fn check_name(name: &[u8]) -> Result<(), SetUserError> {
+    match name {
+        _ if name.len() > super::error::LONGEST_NAME => Err(SetUserError::LongName),
+        _ if super::selector::has_spaces(name) => Err(SetUserError::Name),
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

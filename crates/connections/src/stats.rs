@@ -29,6 +29,8 @@ use latency::SlowCommand;
 /// Maximum number of distinct error codes. A server has fewer, so more of them are made up by
 /// clients.
 const MAX_CODES: usize = 128;
+/// Maximum length of an error code, in bytes. A script chooses any first word.
+const LONGEST_CODE: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct CommandStats {
@@ -219,11 +221,12 @@ impl WorkerStats {
         self.unknown.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts an error by its code, the first word of its text.
+    /// Counts an error by its code, the first word of its text. If that is no code, it counts as `ERR`.
     pub fn error(&self, text: &str) {
         // Some errors of searches begin with a name that the client has chosen.
         let is_code = |word: &&str| !word.contains([':', '\r', '\n']);
-        let code = text.split(' ').next().filter(is_code).unwrap_or("ERR");
+        let end = text.bytes().chain([b' ']).take(LONGEST_CODE + 1).position(|byte| byte == b' ');
+        let code = end.map(|end| &text[..end]).filter(is_code).unwrap_or("ERR");
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;

@@ -63,10 +63,8 @@ impl Connections {
                 (killed, "killed"),
                 (stuck, "server is stopping"),
                 (gone || (left && is_idle), "closed by the client"),
-                (
-                    unknown && (is_idle || connection.blocked_on == BlockedOn::Output),
-                    "auth-timeout",
-                ),
+                // In a tunnel, the client logs in at the leader, which has the same check.
+                (unknown && connection.blocked_on != BlockedOn::Tunnel, "auth-timeout"),
                 (silent && is_idle, "timeout"),
             ];
             if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {

@@ -478,6 +478,34 @@ fn who_does_not_log_in_is_closed() {
 }
 
 #[test]
+fn a_delayed_login_does_not_extend_the_time_to_log_in() {
+    let host = Host::start(&[("requirepass", "secret")]);
+    let mut known = host.client();
+    assert_eq!(known.ask(b"AUTH secret\r\n", 5), "+OK\r\n");
+    let mut guesser = host.client();
+    // Their delays add up to half an hour.
+    guesser.send(&b"AUTH guess\r\n".repeat(2000));
+    assert_eq!(guesser.read(10), b"-WRONGPASS");
+    assert_eq!(known.ask(b"CONFIG SET auth-timeout 100ms\r\n", 5), "+OK\r\n");
+    host.wait_until("the guesser is closed", |server| server.clients.count() == 1);
+}
+
+#[test]
+fn statistics_keep_no_long_text_of_a_client() {
+    let host = Host::start(&[]);
+    let mut client = host.embedded.client();
+    for length in ["3", "100000"] {
+        let script = "error({err = string.rep('X', ARGV[1]) .. ' why'})";
+        client.ask(&["EVAL", script, "0", length]).unwrap();
+    }
+    // `SLOWLOG` and the log copy the name of the user.
+    client.ask(&["ACL", "SETUSER", &"u".repeat(1025)]).unwrap();
+    assert_eq!(host.server().acl.names().len(), 1);
+    let errors = Vec::from_iter(host.server().stats.errors());
+    assert!(errors == [("ERR".to_owned(), 2), ("XXX".to_owned(), 1)]);
+}
+
+#[test]
 fn names_are_bounded_and_so_is_what_is_copied_of_them() {
     let host = Host::start(&[]);
     let mut client = host.client();

@@ -12,6 +12,9 @@ use super::lifecycle;
 use crate::command::Command;
 use crate::run::ServerContext;
 
+/// Maximum length of the text of `DEBUG LOG` in the log, in bytes.
+const MAX_LOGGED: usize = 1024;
+
 pub(crate) const COMMANDS: &[Command] =
     &[Command::new("debug", debug).arity(-2).flags("admin noscript loading stale").docs(
         "Has aids for the tests of clients; DEBUG HELP lists them",
@@ -46,7 +49,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         (b"protocol", 3) => show_type(&args[2], reply),
         (b"error", 3) => Err(CommandError::new(String::from_utf8_lossy(&args[2]))),
         (b"log", 3) => {
-            let text = String::from_utf8_lossy(&args[2]);
+            let text = String::from_utf8_lossy(&args[2][..args[2].len().min(MAX_LOGGED)]);
             tracing::info!(text = &*text, "DEBUG LOG");
             reply.ok();
             Ok(())
