@@ -47,8 +47,9 @@ impl std::fmt::Debug for RedisArguments {
 impl RedisCall {
     /// Reads the words after the name of the program. The error is one line.
     pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RedisCall, String> {
-        let words = words.into_iter().map(|word| {
-            word.into_string().map_err(|word| format!("`{}` is not UTF-8", word.display()))
+        // The word may be a password.
+        let words = words.into_iter().zip(1..).map(|(word, number)| {
+            word.into_string().map_err(|_| format!("argument {number} is not UTF-8"))
         });
         let words = words.collect::<Result<Vec<String>, String>>()?;
         let texts: Vec<&str> = words.iter().map(String::as_str).collect();

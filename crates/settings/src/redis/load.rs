@@ -18,6 +18,10 @@ use super::synonyms::usual_name;
 /// Files that include each other end here.
 const MAX_DEPTH: usize = 16;
 
+/// Replacement characters would change a password, and let different ones match.
+const NOT_UTF_8: &str = "this line is not UTF-8: convert the file. To keep the bytes of a password, \
+    give its SHA-256 in a `user` line, as `#HASH`";
+
 /// Options of old releases, which Redis 7 accepts and ignores or no longer has.
 const IGNORED: [&str; 4] = [
     "gopher-enabled",
@@ -89,7 +93,7 @@ pub fn load(
     if let Some(path) = &arguments.file {
         loader.file(path);
     }
-    loader.text(Path::new("standard input"), &arguments.input);
+    loader.text(Path::new("standard input"), arguments.input.as_bytes());
     for option in &arguments.options {
         loader.directive(option, Place::Flag(without_value(&option[0]).to_owned()));
     }
@@ -130,19 +134,19 @@ impl From<&str> for Refused {
 impl Loader<'_> {
     fn file(&mut self, path: &Path) {
         match disk::read(path) {
-            Ok(bytes) => self.text(path, &String::from_utf8_lossy(&bytes)),
+            Ok(bytes) => self.text(path, &bytes),
             Err(problem) => self.problems.push(problem),
         }
     }
 
-    fn text(&mut self, path: &Path, text: &str) {
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
+    fn text(&mut self, path: &Path, text: &[u8]) {
+        for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let line = line.trim_ascii();
+            if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
             let place = Place::File { path: path.to_owned(), line: number + 1, column: 1 };
-            match split(line) {
+            match str::from_utf8(line).map_err(|_| NOT_UTF_8.to_owned()).and_then(split) {
                 Ok(words) => self.directive(&words, place),
                 Err(what) => {
                     self.problems.push(Problem { place, setting: None, what, advice: None });

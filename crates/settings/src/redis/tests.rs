@@ -1,6 +1,7 @@
 //! `redis-server` by example. The texts of errors are those of Redis where it has them.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use super::super::{
@@ -83,6 +84,27 @@ fn defaults_are_those_of_redis() {
     let environment = environment.map(|(name, value)| (name.into(), value.into())).to_vec();
     let config = Config::load(&Sources { environment, ..sources(&["--port", "2"]) }).unwrap();
     assert_eq!((config.port, config.timeout.0), (2, 9));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the file of an operator")]
+fn a_password_is_never_changed_silently() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("redis.conf");
+    let file = [path.to_str().unwrap()];
+    for line in
+        [&b"requirepass hunter\xe9"[..], b"user a on >hunter\xe9", b"masterauth 'hunter\xff'"]
+    {
+        std::fs::write(&path, [b"port 7\n", line].concat()).unwrap();
+        let said = error(&file);
+        assert!(said.contains("redis.conf:2") && said.contains("not UTF-8"), "{said}");
+        assert!(!said.contains("hunter"), "{said}");
+    }
+    // A comment may have any bytes, and a password may end with a no-break space.
+    std::fs::write(&path, b"# caf\xe9\nrequirepass caf\xc3\xa9\xc2\xa0\r\n").unwrap();
+    assert_eq!(started(&file).requirepass, Secret::new("caf\u{e9}\u{a0}"));
+    let words = [b"--requirepass".to_vec(), b"hunter\xe9".to_vec()].map(OsString::from_vec);
+    assert_eq!(RedisCall::parse(words).unwrap_err(), "argument 2 is not UTF-8");
 }
 
 #[test]
