@@ -10,7 +10,7 @@ use aryavarth_search::SearchError;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
-use crate::definition::Definition;
+use crate::Definition;
 use crate::error::Result;
 use crate::indexer::{Indexer, Upkeep};
 use crate::moment::{Moment, Uncommitted};

@@ -19,8 +19,8 @@ use aryavarth_search::{Content, Host, Index, Part, SearchError, Wanted};
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
+use crate::Definition;
 use crate::background::{Background, is_indexing};
-use crate::definition::Definition;
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
 use crate::live::LiveIndex;

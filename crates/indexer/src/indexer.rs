@@ -10,8 +10,8 @@ use aryavarth::{KeyspaceNumber, KvStore, Watcher};
 use aryavarth_search::Index;
 use parking_lot::{Mutex, RwLock};
 
+use crate::Definition;
 use crate::cursors::Cursors;
-use crate::definition::Definition;
 use crate::graph_files::GraphFiles;
 use crate::live::{LiveIndex, Status};
 use crate::supervisor::Supervisor;

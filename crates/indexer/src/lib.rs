@@ -19,7 +19,6 @@
 mod background;
 mod call;
 mod cursors;
-mod definition;
 mod error;
 mod graph_files;
 mod indexer;
@@ -30,9 +29,10 @@ mod recovery;
 mod supervisor;
 mod usage;
 
+pub use aryavarth_search::Definition;
+
 pub use self::background::keep_current;
 pub use self::call::{Call, Running, answer_for, command_error};
-pub use self::definition::Definition;
 pub use self::error::{IndexerError, Result};
 pub use self::indexer::Indexer;
 pub use self::live::{LiveIndex, Status};

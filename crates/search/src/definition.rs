@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use aryavarth_containment::contain;
 use aryavarth_resp::{Args, OwnedRequest};
-use aryavarth_search::{Index, SavedGraphs, Schema, SearchError};
 use aryavarth_values::catalog::IndexEntry;
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::{Index, SavedGraphs, Schema, SearchError};
 
 /// Maximum length of a name or an alias, in bytes.
 const LONGEST_NAME: usize = 1024;

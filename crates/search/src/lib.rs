@@ -10,10 +10,11 @@
 //!
 //! An index has terms, numbers and short codes of vectors. Fields and exact vectors stay in the store.
 
-#![allow(missing_docs, reason = "only the server uses this crate")]
+#![allow(missing_docs, reason = "only crates of this workspace use it")]
 
 mod aggregate;
 mod budget;
+mod definition;
 mod document;
 mod error;
 mod index;
@@ -31,6 +32,7 @@ mod text;
 mod words;
 
 pub use self::budget::{Host, Wanted};
+pub use self::definition::Definition;
 pub use self::document::{Content, Stored};
 pub use self::error::{Result, SearchError};
 pub use self::index::{Counts, Index, SavedGraphs};

@@ -8,11 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aryavarth_backup::{Archive, Error, Plan, Result};
-use aryavarth_indexer::Definition;
 use aryavarth_resp::{Args, Decoded, Decoder, Limits, cmd};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::reserved::is_reserved;
-use aryavarth_values::catalog::IndexEntry;
 
 use crate::backup::SETTINGS_OF_DATA;
 use crate::rdb_files::Applier;
@@ -20,18 +18,11 @@ use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::startup::start_private;
 
-/// Restores the keys with `prefix` to a new directory. Returns their number. Calls `warn` for each
-/// index that is left out.
+/// Restores the keys with `prefix` to a new directory. Returns their number.
 ///
 /// # Errors
 /// The directory has an incomplete store then, which the caller must remove.
-pub fn restore(
-    archive: &Archive,
-    plan: &Plan,
-    directory: &Path,
-    prefix: &[u8],
-    warn: fn(&str),
-) -> Result<u64> {
+pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) -> Result<u64> {
     let settings = plan.settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
@@ -42,21 +33,15 @@ pub fn restore(
     let mut config = Config::load(&sources).map_err(failed)?;
     config.dir = directory.to_owned();
     let running = start_private(config, &sources).map_err(failed)?;
-    let keys = fill(running.server(), archive, plan, prefix, warn);
+    let keys = fill(running.server(), archive, plan, prefix);
     running.server().shutdown();
     let closed = running.wait().map_err(failed);
     keys.and_then(|keys| closed.map(|()| keys))
 }
 
-fn fill(
-    server: &Arc<Server>,
-    archive: &Archive,
-    plan: &Plan,
-    prefix: &[u8],
-    warn: fn(&str),
-) -> Result<u64> {
+fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> Result<u64> {
     let mut writer =
-        Writer { applier: Applier::open(&server.workers).map_err(failed)?, database: 0, warn };
+        Writer { applier: Applier::open(&server.workers).map_err(failed)?, database: 0 };
     plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
     writer.flush(0)?;
     if !prefix.is_empty() {
@@ -100,16 +85,11 @@ struct Writer {
     applier: Applier<'static>,
     /// The selected database.
     database: u16,
-    warn: fn(&str),
 }
 
 impl Writer {
     fn run(&mut self, database: u16, command: &[u8]) -> Result<()> {
-        let mut decoder = Decoder::default();
-        if let Some(warning) = invalid_index(check_command(&mut decoder, command)?) {
-            (self.warn)(&warning);
-            return Ok(());
-        }
+        check_command(&mut Decoder::default(), command)?;
         if std::mem::replace(&mut self.database, database) != database {
             self.applier.add(&cmd("SELECT").number(database.into()), 0);
         }
@@ -126,18 +106,6 @@ impl Writer {
             None => Ok(()),
         }
     }
-}
-
-/// A warning if the command defines an invalid index. The command line cannot check definitions, so
-/// its backups may have one. A server ignores it in a store too, and the keys must not depend on it.
-fn invalid_index(words: Args<'_>) -> Option<String> {
-    if !words.is(0, "FT._RESTORE") {
-        return None;
-    }
-    let index = IndexEntry::of_arguments(words.iter().skip(2))?;
-    let error = Definition::of_entry(&index).err()?.to_string();
-    let name = index.name.escape_ascii();
-    Some(format!("index \"{name}\" is invalid, and is not restored: {}", error.escape_debug()))
 }
 
 /// Checks that an entry is one whole command. The server would wait for the rest of a shorter one.

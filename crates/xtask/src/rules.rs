@@ -9,7 +9,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("acl", "engine resp settings topology values"),
     ("backup", "exit topology"),
     ("bench", "engine"),
-    ("cli", "backup client engine exit resp settings topology values"),
+    ("cli", "backup client engine exit resp search settings topology values"),
     ("client", "resp topology"),
     ("commands", "acl containment data engine json resp settings topology values"),
     (
@@ -19,7 +19,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("data", "acl containment engine cluster replication resp settings topology values write-path"),
     ("exit", "engine"),
     ("indexer", "cluster containment data engine resp search settings topology values write-path"),
-    ("search", "json resp values vectors"),
+    ("search", "containment json resp values vectors"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
     ("object-storage", "backup object_store"),

@@ -3,10 +3,12 @@
 use std::slice;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_client::Info;
 use aryavarth_resp::{Command, ErrorReply, Value, cmd};
 use aryavarth_values::catalog::{Entry, IfExists, IndexEntry};
 use aryavarth_values::rdb;
 
+use super::kind::ServerKind;
 use super::link::{Effect, Link};
 use super::replies::{bytes, elements, refusal, unexpected};
 use crate::exit::Exit;
@@ -15,7 +17,7 @@ use crate::store::Added;
 
 /// The libraries. Those of a Redis may stand for indexes. Before Redis 7 there are none.
 pub fn libraries(link: &mut Link) -> Result<Vec<Entry>> {
-    let Some(reply) = ask_if_known(link, &cmd("FUNCTION").arg("DUMP"))? else {
+    let Some(reply) = ask_if_known(link, &dump_functions())? else {
         return Ok(Vec::new());
     };
     let payload = bytes("FUNCTION DUMP", reply, link.name())?.unwrap_or_default();
@@ -61,10 +63,25 @@ pub(super) fn add(link: &mut Link, entry: &Entry, if_exists: IfExists) -> Result
 /// `None` if the server lacks the command. Any other error may hide entries, so it is a failure.
 fn ask_if_known(link: &mut Link, command: &Command) -> Result<Option<Value>> {
     match link.try_ask(command, Effect::Reads)? {
-        Value::Error(error) if is_unknown_command(&error) => Ok(None),
+        Value::Error(error) if is_unknown_command(&error) && !has_catalog(link, command) => {
+            Ok(None)
+        }
         Value::Error(error) => Err(refusal(&error, link.endpoint())),
         reply => Ok(Some(reply)),
     }
+}
+
+/// Whether the server may have entries although it does not know `command`, as after `rename-command`.
+fn has_catalog(link: &mut Link, command: &Command) -> bool {
+    if ServerKind::ask(link).is_some_and(|kind| kind != ServerKind::Redis) {
+        return true;
+    }
+    let libraries = |info: Info| info.number("number_of_libraries");
+    *command == dump_functions() && link.info("memory").ok().and_then(libraries) > Some(0)
+}
+
+fn dump_functions() -> Command {
+    cmd("FUNCTION").arg("DUMP")
 }
 
 fn is_unknown_command(error: &ErrorReply) -> bool {

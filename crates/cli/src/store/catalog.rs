@@ -1,6 +1,7 @@
 //! The catalog of a store in a directory, where a server finds it.
 
 use aryavarth::KvStore;
+use aryavarth_search::Definition;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_values::catalog::{self, Entry, IfExists, MAX_BYTES};
 
@@ -22,8 +23,19 @@ pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<Entry>> {
     })
 }
 
+/// Fails with [`Exit::Input`] if the entry is an index that a server would refuse.
+pub fn check_index(entry: &Entry) -> Result<()> {
+    let Entry::Index(index) = entry else { return Ok(()) };
+    Definition::of_entry(index).map(drop).map_err(|error| {
+        let (name, why) = (index.name.escape_ascii(), error.to_string());
+        let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
+        Failure::new(Exit::Input, text)
+    })
+}
+
 /// Adds an entry by the rules of `FT._RESTORE`: an equal index gets further aliases.
 pub(super) fn add(store: &KvStore, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+    check_index(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
     let has_name = |it: &Entry| it.is_index() == entry.is_index() && it.name() == entry.name();
     let known = entries.iter().position(has_name).map(|place| entries.remove(place));

@@ -18,7 +18,7 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_values::types;
 
-pub use catalog::{Added, catalog_entries};
+pub use catalog::{Added, catalog_entries, check_index};
 pub use directory::{
     Directory, interrupt_changes, no_keyspace, refuse_half_replaced, saved_topology,
 };

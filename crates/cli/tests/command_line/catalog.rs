@@ -3,8 +3,9 @@
 use std::fs;
 
 use aryavarth::KvStore;
+use aryavarth_testkit::{TestServer, free_port};
 use aryavarth_topology::reserved::FUNCTIONS;
-use aryavarth_values::catalog::{self, Entry};
+use aryavarth_values::catalog::{self, Entry, IndexEntry};
 use aryavarth_values::rdb;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
@@ -93,20 +94,45 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
 }
 
 #[test]
-fn an_invalid_definition_does_not_spoil_a_backup() {
-    let place = Place::new();
+fn an_import_refuses_an_invalid_definition() {
+    let (directory, served) = (Place::new(), Place::new());
+    let (_server, _, port) = serve_with(&served, &[]);
     let valid = index("a", "\"n\"");
     let invalid = index("b", "\"n\"").replace("SCHEMA", "OTHER");
-    place.text(&["import", &file(&place, "all.jsonl", &(invalid + &valid))]);
-    let (restored, copy) = (Place::new(), place.path("copy").display().to_string());
-    place.run(&["backup", &copy]).success();
-    restored.run(&["restore", &copy]).success().stderr(contains("index \"b\" is invalid"));
-    assert_eq!(restored.text(&["export", "-"]), valid);
+    let all = file(&directory, "all.jsonl", &(valid.clone() + &invalid));
+    directory.run(&["import", &all]).code(9).stderr(contains("index \"b\" is invalid"));
+    assert_eq!(directory.text(&["export", "-"]), valid);
+    at(port, &served, &["import", &all]).failure();
+    at(port, &served, &["export", "-"]).stdout(valid);
+}
+
+#[test]
+fn a_stored_invalid_definition_gets_into_no_backup() {
+    let place = Place::new();
+    let words = ["b", "0", "OTHER", "n", "TAG"].map(str::as_bytes);
+    let invalid = Entry::Index(IndexEntry::of_arguments(words.into_iter()).unwrap());
+    KvStore::open(place.store()).unwrap().set(FUNCTIONS, catalog::encode(&[invalid])).unwrap();
+    let copy = place.path("copy").display().to_string();
+    place.run(&["backup", &copy]).code(9).stderr(contains("index \"b\" is invalid"));
+    // A server ignores the definition.
     let (_server, _, port) = serve_with(&place, &[]);
     let to = Place::new();
     at(port, &to, &["backup", "copy"]).success();
     to.text(&["restore", "copy"]);
-    assert_eq!(to.text(&["export", "-"]), valid);
+    assert_eq!(to.text(&["export", "-"]), "");
+}
+
+#[test]
+fn an_export_fails_if_the_server_hides_its_functions() {
+    let place = Place::new();
+    place.text(&["import", &file(&place, "all.jsonl", &library(""))]);
+    let port = free_port("127.0.0.1");
+    let setup = TestServer::new().set("dir", place.store().display()).set("port", port);
+    let link = setup.path().join("redis-server");
+    let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
+    let _server =
+        setup.start_after(&as_redis, &["--bind 127.0.0.1", "--rename-command FUNCTION ''"]);
+    at(port, &place, &["export", "-"]).code(9).stderr(contains("unknown command"));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
 
+use aryavarth_values::rdb;
 use parking_lot::Mutex;
 
 type Words = Vec<Vec<u8>>;
@@ -253,6 +254,7 @@ impl Fake {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
         let key = words.get(1).cloned().unwrap_or_default();
         let found = state.keys.get(&key).cloned();
+        let is_aryavarth = state.info.contains("aryavarth_version");
         match name.as_str() {
             "PING" => b"+PONG\r\n".to_vec(),
             "SELECT" => {
@@ -295,6 +297,8 @@ impl Fake {
                 state.keys.insert(key, (value, expires_at.filter(|at| *at != 0)));
                 b"+OK\r\n".to_vec()
             }
+            "FT._DUMP" if is_aryavarth => b"*0\r\n".to_vec(),
+            "FUNCTION" if key == b"DUMP" && is_aryavarth => bulk(&rdb::encode_functions(&[])),
             "FUNCTION" if key == b"DUMP" => b"-ERR unknown command 'FUNCTION'\r\n".to_vec(),
             "FUNCTION" => b"+OK\r\n".to_vec(),
             "PEXPIRETIME" => integer(found.map_or(-2, |(_, at)| at.unwrap_or(-1))),

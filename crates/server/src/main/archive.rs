@@ -49,13 +49,8 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
     let History { id, archive, catalog } =
         open(source)?.select(Some(&*history).filter(|id| !id.is_empty()))?;
     let plan = Plan::new(&catalog, until)?;
-    let keys = restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes(), warn)?;
+    let keys = restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes())?;
     Ok(json!({ "keys": keys, "time": Timestamp(plan.end.time).to_string(), "history": id }))
-}
-
-fn warn(text: &str) {
-    // A closed standard error must not fail the restore.
-    let _ = writeln!(io::stderr(), "warning: {text}");
 }
 
 fn open(source: &OsStr) -> Result<Archive> {

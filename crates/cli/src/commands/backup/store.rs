@@ -13,7 +13,9 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::counted;
 use crate::spelling::named;
-use crate::store::{Directory, dump_failure, is_of_cluster, refuse_half_replaced};
+use crate::store::{
+    Directory, catalog_entries, check_index, dump_failure, is_of_cluster, refuse_half_replaced,
+};
 
 /// The default of a server's `databases`.
 const DATABASES: u64 = 16;
@@ -35,6 +37,9 @@ impl StoreCommands {
             return Err(Failure::new(Exit::Input, text));
         }
         refuse_half_replaced(&store)?;
+        let advice = "replace it with `import --replace-definitions`, or back up the running server, which ignores it";
+        let entries = catalog_entries(store.get(FUNCTIONS)?)?;
+        entries.iter().try_for_each(check_index).map_err(|it| it.hinted(Exit::Input, advice))?;
         let (directory, mut lost) = (Directory::new(store, None)?, Losses::default());
         let databases = databases(&directory, &mut lost)?;
         if lost.keyspaces > 0 {
@@ -53,7 +58,7 @@ impl StoreCommands {
 
     /// Calls `add` with each database and packed command. Returns the number of keys.
     pub fn visit(&self, add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>) -> Result<u64> {
-        for entry in crate::store::catalog_entries(self.store.get(FUNCTIONS)?)? {
+        for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
             add(0, entry.command().packed())?;
         }
         let (reader, mut keys) = (Reader::new(&self.store)?, 0);
