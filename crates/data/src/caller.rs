@@ -30,8 +30,12 @@ pub struct ClientFlags {
     pub no_touch: AtomicBool,
     /// Whether the connection is closed, or must be.
     pub killed: AtomicBool,
-    /// Whether it has sent a command that only clients of Redis Cluster send.
+    /// Whether it has declared that it is a client of Redis Cluster.
     knows_cluster: AtomicBool,
+    /// Whether it has sent a command that is typical of such clients.
+    has_sent_cluster_command: AtomicBool,
+    /// Whether it is connected to `forward-port`.
+    is_at_forward_port: AtomicBool,
     /// Whether another node forwards its requests.
     is_forwarded: AtomicBool,
     /// The shards that another node has asked for, as a part of the whole cluster.
@@ -46,6 +50,31 @@ impl ClientFlags {
 
     pub fn forget_cluster_support(&self) {
         self.knows_cluster.store(false, Ordering::Relaxed);
+        self.has_sent_cluster_command.store(false, Ordering::Relaxed);
+    }
+
+    pub fn note_cluster_command(&self) {
+        self.has_sent_cluster_command.store(true, Ordering::Relaxed);
+    }
+
+    pub fn note_forward_port(&self) {
+        self.is_at_forward_port.store(true, Ordering::Relaxed);
+    }
+
+    /// How its commands for the shards of other nodes are handled.
+    #[inline]
+    pub fn routing(&self, data: &Data) -> Routing {
+        match self.is_at_forward_port.load(Ordering::Relaxed) {
+            true => Routing::Forward,
+            false => data.config.hot().routing(),
+        }
+    }
+
+    /// Whether a client that [expects all shards](ClientFlags::expects_all_shards) may be a cluster
+    /// client after all, which would add up the replies of all nodes.
+    pub fn may_ask_each_node(&self) -> bool {
+        self.has_sent_cluster_command.load(Ordering::Relaxed)
+            && !self.is_at_forward_port.load(Ordering::Relaxed)
     }
 
     pub fn note_forwarded(&self) {
@@ -56,8 +85,7 @@ impl ClientFlags {
     pub fn expects_all_shards(&self, data: &Data) -> bool {
         data.is_sharded()
             && !self.knows_cluster.load(Ordering::Relaxed)
-            && (data.config.hot().routing() == Routing::Forward
-                || self.is_forwarded.load(Ordering::Relaxed))
+            && (self.routing(data) == Routing::Forward || self.is_forwarded.load(Ordering::Relaxed))
     }
 
     /// Limits commands about all keys to `scope`, for the life of the connection.

@@ -472,8 +472,9 @@ pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
 
 fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
     let mut listeners = Listener::on_all(config, config.port, &Encryption::None)?;
-    if let Some(shared) = tls.shared() {
-        listeners.extend(Listener::on_all(config, config.tls_port, &Encryption::Tls(shared))?);
+    let encryption = tls.shared().map_or(Encryption::None, Encryption::Tls);
+    for port in [config.tls_port, config.forward_port] {
+        listeners.extend(Listener::on_all(config, port, &encryption)?);
     }
     if let Some(path) = &config.unixsocket {
         let failed = |source| Error::Listen { address: path.display().to_string(), source };

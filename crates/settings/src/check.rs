@@ -106,6 +106,16 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
             },
         ),
         (
+            config.forward_port != 0
+                && [config.port, config.tls_port, config.sentinel_port]
+                    .contains(&config.forward_port),
+            Mismatch {
+                setting: "forward-port",
+                what: "the same as `port`, `tls-port` or `sentinel-port`",
+                advice: "use another port",
+            },
+        ),
+        (
             config.aclfile.is_some() && !config.user.is_empty(),
             Mismatch {
                 setting: "user",

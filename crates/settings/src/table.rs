@@ -232,6 +232,9 @@ settings! {
         /// How to handle commands for shards that other nodes lead: redirect (clients must support
         /// Redis Cluster), forward (for clients without cluster support)
         "routing" routing: Routing = Routing::Redirect, Live;
+        /// A further port, for clients without cluster support: it forwards whatever `routing` says,
+        /// and has TLS if `tls-port` is set; 0 for none
+        "forward-port" forward_port: u16 = 0, [0, 65_535] "", Restart;
         /// How a leader makes sure that it still leads before it answers a read: lease (relies on
         /// clocks that run at about the same rate), read-index (asks a majority)
         "reads" reads: Reads = Reads::Lease, Live;
@@ -273,8 +276,7 @@ settings! {
         /// Address at which clients reach the Sentinel port, if it is not the host of
         /// `announce-address` with `sentinel-port`
         "sentinel-announce-address" sentinel_announce_address: Option<Address> = None, Restart;
-        /// Maximum number of connections to the Sentinel port; a further one replaces the one that
-        /// was idle longest
+        /// Maximum number of connections to the Sentinel port; a further one replaces an idle one
         "sentinel-maxclients" sentinel_maxclients: u32 = 4096, [1, 100_000] "clients", Restart;
     }
     Observation {

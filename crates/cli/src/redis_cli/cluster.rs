@@ -207,7 +207,7 @@ fn call<'a>(
 /// Connects as a cluster client, so that a node that forwards answers only for its own keys.
 fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<Link> {
     let mut link = endpoint.at(&node.place).connect()?;
-    link.try_ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
+    link.declare_cluster_support()?;
     Ok(link)
 }
 

@@ -24,7 +24,7 @@ impl Leaders {
     /// Fails with [`Exit::Unreachable`] if some slots have no leader, and with [`Exit::Refused`] if
     /// the user lacks permission.
     pub fn of(link: &mut Link) -> Result<Option<Leaders>> {
-        let reply = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
+        let reply = ask_slots(link)?;
         let ranges = match &reply {
             Value::Array(_) => SlotRange::all(&reply),
             Value::Error(error) if error.code() == "NOPERM" && is_of_cluster(link)? => {
@@ -88,6 +88,15 @@ impl Leaders {
     }
 }
 
+/// The reply to `CLUSTER SLOTS`. In a cluster, the link is that of a cluster client from now on.
+fn ask_slots(link: &mut Link) -> Result<Value> {
+    let reply = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
+    if matches!(reply, Value::Array(_)) {
+        link.declare_cluster_support()?;
+    }
+    Ok(reply)
+}
+
 /// Whether a server belongs to a cluster. `HELLO` reports this to every client.
 fn is_of_cluster(link: &mut Link) -> Result<bool> {
     let Value::Array(fields) = link.try_ask(&cmd("HELLO"), Effect::Reads)? else {
@@ -111,7 +120,7 @@ fn reachable(link: &mut Link) -> Result<Option<Leaders>> {
 
 /// The nodes to connect to after a failover. Empty for a standalone server.
 fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
-    let slots = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
+    let slots = ask_slots(link)?;
     if !matches!(slots, Value::Array(_)) {
         // A replicated server has no slots.
         let info = Info::from_reply(&link.try_ask(&cmd("INFO").arg("server"), Effect::Reads)?);

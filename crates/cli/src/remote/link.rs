@@ -112,6 +112,15 @@ impl Link {
         Ok(())
     }
 
+    /// Asks a node that forwards to answer commands about all keys only for its own shards. Other servers
+    /// do that anyway, so an error is ignored.
+    pub fn declare_cluster_support(&mut self) -> Result<()> {
+        // Unlike `CLIENT SETNAME`, `HELLO` needs no permission.
+        let version = if self.endpoint.protocol == Protocol::Resp2 { 2 } else { 3 };
+        let hello = cmd("HELLO").number(version).arg("SETNAME").arg("cluster-client");
+        self.try_ask(&hello, Effect::Reads).map(drop)
+    }
+
     /// The name of the server in messages.
     pub fn name(&self) -> &str {
         &self.name

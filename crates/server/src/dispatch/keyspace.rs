@@ -1,10 +1,17 @@
 //! Decides whether a command about all keys covers the whole cluster, or the shards of this node.
 
+use aryavarth_data::error::CommandError;
 use aryavarth_data::scope::NEEDS_ALL_SHARDS;
 
 use super::forward::Fanout;
 use super::route::{Route, RoutedRequest};
 use crate::proxy::keyspace::{KeyspaceCommand, is_cursor_of_cluster};
+
+const AMBIGUOUS: CommandError = CommandError::text(
+    "ERR this connection has sent a command of cluster clients, so it may mean the keys of this node \
+     or of all: name it cluster-client for the former, or send RESET for the latter. A server with \
+     `forward-port` instead of `routing = forward` needs neither",
+);
 
 impl RoutedRequest<'_, '_> {
     /// The route of a command without keys. `None` if this node answers it alone.
@@ -23,9 +30,17 @@ impl RoutedRequest<'_, '_> {
         }
         // A scan ends as it has begun, also on another connection of a pool.
         let cursor = self.args.get(1).filter(|_| command == KeyspaceCommand::Scan);
-        let expects_all = || self.session.client().flags().expects_all_shards(&self.server.data);
-        if !cursor.and_then(is_cursor_of_cluster).unwrap_or_else(expects_all) {
-            return None;
+        let flags = self.session.client().flags();
+        // Repeated at each node, these have the same result as once.
+        let is_repeatable = matches!(command, KeyspaceCommand::Flush | KeyspaceCommand::Random);
+        match cursor.and_then(is_cursor_of_cluster) {
+            Some(true) => {}
+            Some(false) => return None,
+            None if !flags.expects_all_shards(&self.server.data) => return None,
+            None if flags.may_ask_each_node() && !is_repeatable => {
+                return Some(Route::Refused(AMBIGUOUS));
+            }
+            None => {}
         }
         Some(match self.session.transaction() {
             Some(_) => Route::Refused(NEEDS_ALL_SHARDS),

@@ -271,7 +271,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Whether commands of this session are forwarded.
     pub(super) fn forwards(&self) -> bool {
-        (self.server.config.hot().routing() == Routing::Forward || self.session.is_console())
+        let routing = self.session.client().flags().routing(&self.server.data);
+        (routing == Routing::Forward || self.session.is_console())
             && self.session.sender() == Sender::Client
             && self.server.replicated.is_none()
     }

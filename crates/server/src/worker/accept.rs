@@ -148,6 +148,11 @@ impl Connections {
         let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
         let choice = IdChoice { kept, node: self.server.data.replicated_node() };
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
+        if let Origin::Network { local, .. } = client.origin()
+            && local.port() == self.server.config.current().forward_port
+        {
+            client.flags().note_forward_port();
+        }
         let mut session = Session::new(client, self.server.acl.default_login());
         if closing {
             session.close();

@@ -3,14 +3,27 @@
 use std::collections::BTreeSet;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
+use aryavarth_testkit::{
+    Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
+};
 
 use crate::replicated::{ask, connect, expect};
 
 const KEYS: usize = 60;
+/// Cluster clients send these, but so do some others.
+const CLUSTER_COMMANDS: [&str; 5] =
+    ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "READONLY", "ASKING"];
+
+fn planned() -> TestCluster {
+    TestCluster::plan(3, 2).timeouts(Timeouts::Medium)
+}
 
 fn filled() -> TestCluster {
-    let cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Medium).begun();
+    fill(planned())
+}
+
+fn fill(planned: TestCluster) -> TestCluster {
+    let cluster = planned.begun();
     let mut client = Client::new(cluster.addresses());
     for key in (0..KEYS).map(|number| format!("key:{number}")) {
         eventually(&key, || {
@@ -119,16 +132,17 @@ fn a_plain_client_gets_all_keys_or_an_error() {
         &mut connect(&cluster, 2),
         &[("CLIENT SETNAME cluster-client-1", "OK"), ("DBSIZE", "0")],
     );
-    // A cluster client gets the keys of this node.
-    expect(&mut plain, &[("SELECT 0", "OK")]);
-    ask(&mut plain, "CLUSTER SLOTS");
-    expect(
-        &mut plain,
-        &[("DBSIZE", "0"), ("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "60")],
-    );
+    for sign in CLUSTER_COMMANDS {
+        ask(&mut plain, sign);
+        for line in ["DBSIZE", "KEYS *", "SCAN 0", "INFO keyspace"] {
+            assert!(ask(&mut plain, line).contains("forward-port"), "{sign}, {line}");
+        }
+        expect(&mut plain, &[("RESET", "RESET"), ("DBSIZE", "60")]);
+    }
     expect(&mut connect(&cluster, 0), &[("CONFIG SET routing forward", "OK")]);
     assert_eq!(cluster.command(2, &["count"]).output().unwrap().stdout, b"60\n");
-    expect(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
+    ask(&mut plain, "CLUSTER NODES");
+    expect(&mut plain, &[("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "0")]);
     (0..2).for_each(|node| cluster.kill(node));
     assert!(ask(&mut plain, "FLUSHALL").starts_with("CLUSTERDOWN"));
 }
@@ -146,4 +160,31 @@ fn a_scan_of_a_plain_client_has_all_keys_although_leaders_change() {
         }
         assert_eq!(keys.len(), KEYS);
     }
+}
+
+#[test]
+fn the_port_decides_whether_a_client_gets_all_keys() {
+    let mut cluster = planned();
+    let host = cluster.address(2).rsplit_once(':').unwrap().0.to_owned();
+    let port = free_port(&host).to_string();
+    cluster.configure(2, &["--forward-port", &port]);
+    let cluster = fill(cluster);
+    transfer(&cluster, "1", 0);
+    transfer(&cluster, "2", 1);
+    let address = format!("{host}:{port}");
+    let mut plain = Connection::open(&address).unwrap();
+    eventually("all keys count", || ask(&mut plain, "DBSIZE") == KEYS.to_string());
+    for line in CLUSTER_COMMANDS.into_iter().chain(["RESET"]) {
+        assert!(!ask(&mut plain, line).contains(&address), "{line} announces the port");
+        assert_eq!(ask(&mut plain, "KEYS *").matches("key:").count(), KEYS, "{line}");
+    }
+    expect(&mut plain, &[("WATCH key:1", "OK"), ("GET key:1", "value"), ("UNWATCH", "OK")]);
+    assert!(ask(&mut plain, "EVAL return(redis.call('DBSIZE')) 0").contains("by itself"));
+    // The connections of a cluster client need not identify themselves.
+    assert!(ask(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
+    let count = |node| ask(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
+    eventually("each key counts once", || (0..3).map(count).sum::<Option<usize>>() == Some(KEYS));
+    assert_eq!(TestCluster::command_at(&address, &["count"]).output().unwrap().stdout, b"60\n");
+    ask(&mut plain, "CLUSTER NODES");
+    expect(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
 }

@@ -345,7 +345,7 @@ fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
 
 /// `CLUSTER SLOTS`
 fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_support();
+    cx.session.client().flags().note_cluster_command();
     answer(cx, |view| {
         replies::slots(view, reply);
         Ok(())
@@ -354,7 +354,7 @@ fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `CLUSTER SHARDS`
 fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_support();
+    cx.session.client().flags().note_cluster_command();
     answer(cx, |view| {
         let server = cx.server();
         let following = Following::of(server.cluster.as_deref(), &server.primary.feed);
@@ -365,7 +365,7 @@ fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `CLUSTER NODES`
 fn nodes(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_support();
+    cx.session.client().flags().note_cluster_command();
     answer(cx, |view| {
         reply.verbatim(&view.nodes_text());
         Ok(())
@@ -445,7 +445,7 @@ fn read_only(
         3 if args.is(1, "MAXSTALENESS") => Some(parse_staleness(&args[2])?),
         _ => return Err(CommandError::Syntax),
     };
-    cx.session.client().flags().note_cluster_support();
+    cx.session.client().flags().note_cluster_command();
     cx.session.read_from(ReadFrom::Replicas { max_staleness });
     reply.ok();
     Ok(())
@@ -466,9 +466,9 @@ fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// `ASKING`: only marks a cluster client, as every slot belongs to a single node.
+/// `ASKING`: only hints at a cluster client, as every slot belongs to a single node.
 fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_support();
+    cx.session.client().flags().note_cluster_command();
     sharded(cx)?;
     reply.ok();
     Ok(())
