@@ -114,6 +114,11 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
+    /// Whether the user may run the command with some arguments.
+    pub fn permits_command(&self, spec: &Spec) -> bool {
+        self.all_selectors().any(|selector| selector.allows_some(spec))
+    }
+
     /// Whether the user may open a key with this command. Unlike [`permits`](User::permits), it does
     /// not need to know which arguments are keys.
     pub fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {

@@ -311,6 +311,11 @@ impl Login {
         &self.user
     }
 
+    /// Whether both logins are of one user. A user that was deleted and created again is another one.
+    pub fn has_same_user(&self, other: &Login) -> bool {
+        self.user.id == other.user.id && self.user.name() == other.user.name()
+    }
+
     pub fn password(&self) -> Option<&PasswordDigest> {
         self.password.as_ref()
     }

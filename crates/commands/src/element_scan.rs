@@ -11,6 +11,7 @@
 
 use std::ops::RangeInclusive;
 
+use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_data::handles::all_keys::Matches;
 use aryavarth_resp::{Args, CountedItems, Reply};
@@ -35,13 +36,23 @@ pub(super) struct ElementScan<'a> {
     cursor: u64,
     /// As in Redis, invalid options are an error only if the collection exists.
     options: Result<ScanOptions<'a>, CommandError>,
+    matches: Matches,
 }
 
 impl<'a> ElementScan<'a> {
-    /// Parses a whole request. Fails only if the cursor is invalid.
-    pub(super) fn parse(args: Args<'a>, scanned: Scanned) -> Result<Self, CommandError> {
-        let cursor = parse_cursor(&args[2])?;
-        Ok(ElementScan { cursor, options: ScanOptions::parse(args.from(3), scanned) })
+    /// Parses a whole request. Fails if the cursor is invalid, or the pattern is too costly.
+    pub(super) fn parse(
+        cx: &mut Context<'_, '_>,
+        args: Args<'a>,
+        scanned: Scanned,
+    ) -> Result<Self, CommandError> {
+        let (cursor, options) =
+            (parse_cursor(&args[2])?, ScanOptions::parse(args.from(3), scanned));
+        let matches = Matches::new(options.as_ref().ok().and_then(|it| it.pattern))?;
+        if matches.is_slow() {
+            cx.work().expect_much()?;
+        }
+        Ok(ElementScan { cursor, options, matches })
     }
 
     /// The range of hashes whose elements the call returns, if the collection has `length` elements.
@@ -61,7 +72,7 @@ impl<'a> ElementScan<'a> {
         length: Option<usize>,
         reply: &Reply<'r>,
     ) -> Result<Page<'r>, CommandError> {
-        Ok(Page::new(self.cursor, &self.options.clone()?, length, reply))
+        Ok(Page::new(self.cursor, (&self.options.clone()?, self.matches.clone()), length, reply))
     }
 }
 
@@ -131,7 +142,7 @@ impl<'r> Page<'r> {
     /// collection in one piece, and `length` is `None`.
     fn new(
         cursor: u64,
-        options: &ScanOptions<'_>,
+        (options, matches): (&ScanOptions<'_>, Matches),
         length: Option<usize>,
         reply: &Reply<'r>,
     ) -> Page<'r> {
@@ -139,7 +150,7 @@ impl<'r> Page<'r> {
         Page {
             from: cursor,
             to: cursor.saturating_add(width),
-            matches: Matches::new(options.pattern),
+            matches,
             is_without_values: options.is_without_values,
             found: CountedItems::new(reply),
         }
@@ -200,7 +211,12 @@ mod tests {
         for count in [1, 10, 1000, 9_999, 10_000, u64::MAX] {
             let (mut cursor, mut calls, mut found) = (0, 0, 0);
             loop {
-                let page = Page::new(cursor, &options(count), Some(names.len()), &reply);
+                let page = Page::new(
+                    cursor,
+                    (&options(count), Matches::default()),
+                    Some(names.len()),
+                    &reply,
+                );
                 found += names.iter().filter(|name| page.has(name.as_bytes())).count();
                 calls += 1;
                 cursor = if page.to >= HASHES { 0 } else { page.to };
@@ -225,7 +241,7 @@ mod tests {
         }
         let mut bytes = Vec::new();
         let reply = Reply::new(&mut bytes, Protocol::Two);
-        let page = Page::new(u64::MAX, &options(10), Some(1000), &reply);
+        let page = Page::new(u64::MAX, (&options(10), Matches::default()), Some(1000), &reply);
         assert!(!page.has(b"name") && page.to >= HASHES);
     }
 }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use aryavarth_cluster::NodeError;
 use aryavarth_containment::Panicked;
 use aryavarth_settings::SetError;
+use aryavarth_values::glob::TooComplex;
 use aryavarth_values::hyperloglog::HyperLogLogError;
 use aryavarth_values::integer;
 use aryavarth_write_path::BatchError;
@@ -22,6 +23,8 @@ pub enum Needs {
     OtherThread,
     /// Another turn, after the other connections of its worker.
     NextTurn,
+    /// The libraries of functions. Another thread loads them.
+    Catalog,
 }
 
 /// Why a command failed. The reply is its text, which begins with the code.
@@ -82,6 +85,12 @@ impl From<Panicked> for CommandError {
     /// A limit, because it undoes the script or transaction.
     fn from(error: Panicked) -> CommandError {
         CommandError::Limit(error.to_string().into())
+    }
+}
+
+impl From<TooComplex> for CommandError {
+    fn from(error: TooComplex) -> CommandError {
+        CommandError::because(error).into_limit()
     }
 }
 
@@ -190,6 +199,9 @@ pub const OUT_OF_MEMORY: CommandError =
 pub const NO_MEMORY: CommandError = CommandError::limit(NO_MEMORY_TEXT);
 pub const NO_MEMORY_TEXT: &str =
     "ERR The command needs more memory than is left for clients (maxmemory-clients)";
+
+/// Ends the long work of a client whose connection is closed. No client reads it.
+pub const DISCONNECTED: CommandError = CommandError::limit("ERR client disconnected");
 
 /// The reply to another node in place of one that is too long.
 pub const LONG_REPLY: CommandError = CommandError::text(

@@ -31,7 +31,6 @@ pub fn keep_current(
         let now = clock::monotonic();
         if now >= next_check {
             next_check = now + INTERVAL;
-            indexer.cursors.remove_idle(now);
             if is_indexing(data)
                 && let Some(all) = definitions()
             {

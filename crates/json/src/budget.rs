@@ -12,7 +12,7 @@ const BYTES_OF_STEP: usize = 64;
 /// What work needs before it can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// More than a millisecond. It is requested once.
+    /// Another millisecond.
     Time,
     /// So many further bytes.
     Memory(usize),
@@ -44,9 +44,16 @@ impl<'g> Budget<'g> {
         match self.steps {
             ..=SHORT_STEPS => Ok(()),
             now if now > MAX_STEPS => Err(JsonError::ManySteps),
-            _ if before <= SHORT_STEPS => self.request(Need::Time),
+            now if (now - 1) / SHORT_STEPS > before.saturating_sub(1) / SHORT_STEPS => {
+                self.request(Need::Time)
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Called between the parts of work whose steps are spent already.
+    pub(crate) fn pause(&mut self) -> Result<(), JsonError> {
+        self.request(Need::Time)
     }
 
     /// Called before the work reads so many bytes.

@@ -92,6 +92,11 @@ pub struct Interpreter {
     pub(crate) lua: Lua,
 }
 
+// SAFETY: all clones of its `Rc`s and all handles of its Lua state are in its own fields or in that
+// state, and no public function returns one. So they move together. It uses no thread-local state,
+// and refers to a `Host` only during a call that borrows it.
+unsafe impl Send for Interpreter {}
+
 impl Drop for Interpreter {
     fn drop(&mut self) {
         // SAFETY: `lua` is dropped after this.

@@ -42,5 +42,5 @@ pub use self::request::{Cursor, Defaults, Kind, Listing, Part, Request};
 pub use self::row::{Found, Rank, Row, Value};
 pub use self::schema::{Schema, Source, separator_before};
 
-/// Maximum number of open cursors of an index.
+/// Maximum number of open cursors that one user has in an index.
 pub const MAX_CURSORS: usize = 128;

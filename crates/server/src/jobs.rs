@@ -1,35 +1,49 @@
 //! Thread pools for long work, while the connection waits. Background work has its own thread.
+//!
+//! Each [class](Class) of jobs has a pool, and users share each [pool] fairly. The job of a closed
+//! connection leaves its queue at once; a running one stops at its next check of the client.
 
 mod fetches;
-mod queue;
+mod open;
+mod pool;
 
-use std::sync::{Arc, OnceLock};
-use std::thread::{Builder, JoinHandle};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::JoinHandle;
 
 use aryavarth_cluster::tasks;
 use aryavarth_connections::clients::{ClientId, ConnectionEvent};
 use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Outcome, Unfinished};
-use aryavarth_data::Sender;
-use aryavarth_data::error::{CommandResult, LONG_REPLY};
+use aryavarth_data::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY};
+use aryavarth_data::{ClientFlags, Sender};
 use aryavarth_resp::{Protocol, Reply};
-use parking_lot::Mutex;
 
 pub(crate) use self::fetches::Fetches;
-use self::queue::{JobQueue, Pool, PoolKind};
+pub use self::open::{Class, Purpose, Writers};
+use self::open::{Entry, OpenJobs};
+use self::pool::{Owner, Pool, PoolKind};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
-/// Threads for jobs, so that a long job does not delay a short one.
-const THREADS: usize = 3;
-/// Threads that read records from disk, for commands that then run on their worker. Jobs never delay
-/// them. A cloud volume needs so many reads at a time for its full rate.
-const FETCHING: PoolKind = PoolKind { name: "aryavarth-get", most: 32, stack_size: 512 << 10 };
-/// Threads for scripts that run for long. They never delay jobs.
-const SCRIPTS: PoolKind = PoolKind { name: "aryavarth-lua", most: 4, stack_size: STACK_SIZE };
-/// Threads for searches, which may wait for an index or for other nodes.
-const SEARCHES: PoolKind = PoolKind { name: "aryavarth-search", most: 16, stack_size: STACK_SIZE };
+const fn kind(name: &'static str, shared: usize, most: usize) -> PoolKind {
+    PoolKind { name, shared, most, stack_size: STACK_SIZE }
+}
+
+/// Administration mostly waits: for a disk, for other nodes, or for earlier writes.
+const ADMINISTRATION: PoolKind = kind("aryavarth-op", 16, 32);
+const LONG: PoolKind = kind("aryavarth-job", 3, 16);
+const SCRIPTS: PoolKind = kind("aryavarth-lua", 4, 8);
+/// Searches may wait for an index or for other nodes.
+const SEARCHES: PoolKind = kind("aryavarth-search", 16, 32);
+const BACKGROUND: PoolKind = kind("aryavarth-alone", 1, 1);
+/// Threads that read records from disk, for commands that then run on their worker. A cloud volume
+/// needs so many reads at a time for its full rate.
+const FETCHING: PoolKind = PoolKind { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
+
+const STOPPING: CommandError =
+    CommandError::retry("TRYAGAIN The server stops; the command has not run");
 
 /// Long work on another thread. If it fails, the error replaces its reply.
 pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
@@ -47,141 +61,182 @@ pub(crate) struct Recipient {
     is_awaited: bool,
 }
 
-/// The work that runs a job, and sends its reply to the session's client.
-fn reply_work(worker: usize, session: &Session, job: Job, unfinished: Unfinished) -> Work {
-    let recipient = Recipient::new(worker, session);
-    Box::new(move |server| recipient.answer(server, job, Some(unfinished)))
+/// A job that finishes the command of a client.
+struct ClientJob {
+    recipient: Recipient,
+    job: Job,
+    unfinished: Unfinished,
+    /// The flags of the client, if the job ends with its connection.
+    cancelled_by: Option<Arc<ClientFlags>>,
+    entry: Entry,
 }
 
-/// Set when a job has ended.
-type End = Arc<OnceLock<()>>;
-
-/// Sets the end of its job, also if that is dropped before it runs.
-struct Writer(End);
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        let _ = self.0.set(());
+impl ClientJob {
+    /// Runs the job if it is `admitted`, and sends the client its reply or the error.
+    fn finish(self, server: &Arc<Server>, admitted: CommandResult) {
+        let ClientJob { recipient, job, unfinished, entry, .. } = self;
+        let run = move |server: &Arc<Server>, reply: &mut Reply<'_>| {
+            // It ends before the reply, after which the client may start its next job.
+            let _entry = entry;
+            admitted.and_then(|()| job(server, reply))
+        };
+        recipient.answer(server, run, Some(unfinished));
     }
 }
 
-/// Running jobs that write.
-pub struct Writers(Vec<End>);
+enum Task {
+    Work(Work),
+    OfClient(Box<ClientJob>),
+}
 
-impl Writers {
-    pub fn have_ended(&self) -> bool {
-        self.0.iter().all(|end| end.get().is_some())
-    }
-
-    /// Blocks until all of them have ended. Only for jobs that were queued later, so that none of
-    /// them needs the caller's thread.
-    pub fn await_end(&self) {
-        for end in &self.0 {
-            end.wait();
+impl Task {
+    fn run(self, server: &Arc<Server>) {
+        match self {
+            Task::Work(work) => work(server),
+            Task::OfClient(job) => {
+                let flags = job.cancelled_by.as_ref();
+                let is_gone = flags.is_some_and(|flags| flags.killed.load(Ordering::Relaxed));
+                job.finish(server, if is_gone { Err(DISCONNECTED) } else { Ok(()) });
+            }
         }
     }
 }
 
-#[derive(Default)]
 pub struct Jobs {
-    tasks: JobQueue<Work>,
-    fetches: Pool<Work>,
-    scripts: Pool<Work>,
-    searches: Pool<Work>,
-    /// Counts queued and running searches: each holds a clone.
-    open_searches: Arc<()>,
-    background: JobQueue<Work>,
-    /// One entry for each running job that writes.
-    writers: Mutex<Vec<End>>,
+    administration: Pool<Task>,
+    long: Pool<Task>,
+    scripts: Pool<Task>,
+    searches: Pool<Task>,
+    fetches: Pool<Task>,
+    background: Pool<Task>,
+    /// For the threads, which must not keep the server alive.
+    server: OnceLock<Weak<Server>>,
+    open: OpenJobs,
+}
+
+impl Default for Jobs {
+    fn default() -> Jobs {
+        Jobs {
+            administration: Pool::new(&ADMINISTRATION),
+            long: Pool::new(&LONG),
+            scripts: Pool::new(&SCRIPTS),
+            searches: Pool::new(&SEARCHES),
+            fetches: Pool::new(&FETCHING),
+            background: Pool::new(&BACKGROUND),
+            server: OnceLock::new(),
+            open: OpenJobs::default(),
+        }
+    }
 }
 
 impl Jobs {
-    /// Starts the threads for jobs and for background work. The others start when they are needed.
-    pub fn start(&self, server: &Arc<Server>) -> std::io::Result<Vec<JoinHandle<()>>> {
-        let named = |name: String| Builder::new().name(name).stack_size(STACK_SIZE);
-        let mut threads = Vec::new();
-        for number in 0..THREADS {
-            let thread = named(format!("aryavarth-job-{number}"));
-            threads.push(self.tasks.serve(thread, with_server(server))?);
+    /// Starts the threads for long and for background work. The others start when they are needed.
+    pub fn start(&self, server: &Arc<Server>) -> std::io::Result<()> {
+        self.server.get_or_init(|| Arc::downgrade(server));
+        self.long.start_shared(|| self.runner())?;
+        self.background.start_shared(|| self.runner())?;
+        self.pools().into_iter().for_each(Pool::allow_threads);
+        Ok(())
+    }
+
+    fn pools(&self) -> [&Pool<Task>; 6] {
+        let Jobs { administration, long, scripts, searches, fetches, background, .. } = self;
+        [administration, long, scripts, searches, fetches, background]
+    }
+
+    /// The function of a thread.
+    fn runner(&self) -> impl Fn(Task) + use<> {
+        let server = self.server.get().cloned().unwrap_or_default();
+        move |task| {
+            if let Some(server) = server.upgrade() {
+                task.run(&server);
+            }
         }
-        let background = with_server(server);
-        threads.push(self.background.serve(named("aryavarth-alone".to_owned()), background)?);
-        self.fetches.allow_threads();
-        self.scripts.allow_threads();
-        self.searches.allow_threads();
-        Ok(threads)
     }
 
-    /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the threads for
-    /// other jobs get such tasks, and also do if no thread can start.
-    fn send(&self, server: &Arc<Server>, (pool, kind): (&Pool<Work>, &PoolKind), task: Work) {
-        let has_threads = pool.grow(kind, || with_server(server));
-        let queue = if has_threads { &pool.queue } else { &self.tasks };
-        queue.send(task);
+    /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the pool for long
+    /// work gets such tasks, and also does if no thread can start.
+    fn send(&self, pool: &Pool<Task>, owner: Owner, task: Task) {
+        let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
+        pool.send(owner, task, || self.runner());
     }
 
-    /// Registers a job that writes until it has ended.
-    pub fn writer(&self, job: Job) -> Job {
-        let writer = Writer(End::default());
-        let mut writers = self.writers.lock();
-        writers.retain(|end| end.get().is_none());
-        writers.push(Arc::clone(&writer.0));
-        drop(writers);
-        Box::new(move |server, reply| {
-            let _writer = writer;
-            job(server, reply)
-        })
-    }
-
-    /// The running jobs that write, and possibly some that have ended.
+    /// The jobs that may write and have not ended.
     pub fn writers(&self) -> Writers {
-        Writers(self.writers.lock().clone())
+        self.open.writers()
+    }
+
+    /// What the queued or running job of a client does.
+    pub fn purpose_of(&self, client: ClientId) -> Option<Purpose> {
+        self.open.of(client)
     }
 
     /// Runs a job that finishes a command. Its reply or its error goes to the session's client.
-    pub fn run(&self, worker: usize, session: &Session, job: Job, unfinished: Unfinished) {
-        self.tasks.send(reply_work(worker, session, job, unfinished));
-    }
-
-    /// As [`run`](Jobs::run), for a job that runs a script.
-    pub fn run_script(
+    pub fn run(
         &self,
-        server: &Arc<Server>,
-        worker: usize,
-        session: &Session,
+        (worker, session): (usize, &Session),
+        purpose: Purpose,
         job: Job,
         unfinished: Unfinished,
     ) {
-        let task = reply_work(worker, session, job, unfinished);
-        self.send(server, (&self.scripts, &SCRIPTS), task);
+        let owner = match session.sender() {
+            Sender::Server => Owner::Server,
+            Sender::Node => Owner::Nodes,
+            Sender::Client | Sender::ForwardingNode => Owner::User(session.user().name().into()),
+        };
+        let pool = match purpose.class {
+            Class::Administration => &self.administration,
+            Class::Long => &self.long,
+            Class::Script => &self.scripts,
+            Class::Search => &self.searches,
+        };
+        let may_cancel = purpose.class != Class::Administration && !session.sender().is_trusted();
+        let job = ClientJob {
+            recipient: Recipient::new(worker, session),
+            job,
+            unfinished,
+            cancelled_by: may_cancel.then(|| Arc::clone(session.client().flags())),
+            entry: self.open.add(session.client().id(), purpose),
+        };
+        self.send(pool, owner, Task::OfClient(Box::new(job)));
     }
 
-    /// As [`run`](Jobs::run), for a job that uses a search index.
-    pub fn run_search(
-        &self,
-        server: &Arc<Server>,
-        worker: usize,
-        session: &Session,
-        job: Job,
-        unfinished: Unfinished,
-    ) {
-        let open = Arc::clone(&self.open_searches);
-        let job: Job = Box::new(move |server, reply| {
-            let _open = open;
-            job(server, reply)
-        });
-        let task = reply_work(worker, session, job, unfinished);
-        self.send(server, (&self.searches, &SEARCHES), task);
+    /// Runs long work of the server itself, without a wait for the jobs of users.
+    pub fn run_for_server(&self, work: Work) {
+        self.send(&self.administration, Owner::Server, Task::Work(work));
+    }
+
+    /// Removes the job of a closed connection from its queue.
+    pub fn cancel(&self, client: ClientId) {
+        if self.open.of(client).is_some() {
+            self.refuse_waiting(|job| job.recipient.client == client, &DISCONNECTED);
+        }
+    }
+
+    /// Refuses the jobs that wait for a thread, so that they do not delay a shutdown.
+    pub fn refuse_all_waiting(&self) {
+        self.refuse_waiting(|_| true, &STOPPING);
+    }
+
+    fn refuse_waiting(&self, is_refused: impl Fn(&ClientJob) -> bool, error: &CommandError) {
+        let is_removed = |task: &Task| matches!(task, Task::OfClient(job) if job.cancelled_by.is_some() && is_refused(job));
+        for pool in [&self.long, &self.scripts, &self.searches] {
+            for task in pool.remove_waiting(is_removed) {
+                let (Task::OfClient(job), error) = (task, error.clone()) else { continue };
+                // The job may have much memory to free.
+                self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
+            }
+        }
     }
 
     /// Whether a search waits for a thread.
     pub fn has_waiting_searches(&self) -> bool {
-        Arc::strong_count(&self.open_searches) - 1 > SEARCHES.most
+        self.searches.has_waiting()
     }
 
     /// Runs work that reads records from the disk.
-    fn fetch(&self, server: &Arc<Server>, work: Work) {
-        self.send(server, (&self.fetches, &FETCHING), work);
+    fn fetch(&self, work: Work) {
+        self.send(&self.fetches, Owner::Server, Task::Work(work));
     }
 
     /// Blocks a connection until `work` is done, without occupying a thread. Then its command is
@@ -216,33 +271,19 @@ impl Jobs {
     }
 
     pub fn run_in_background(&self, work: Work) {
-        self.background.send(work);
+        self.background.send(Owner::Server, Task::Work(work), || self.runner());
     }
 
     /// Runs all queued work on the calling thread, for a server without threads.
     #[cfg(feature = "simulation")]
     pub(crate) fn work_off(&self, server: &Arc<Server>) {
-        while let Some(work) = self.tasks.try_next().or_else(|| self.background.try_next()) {
-            work(server);
-        }
+        let run = |task: Task| task.run(server);
+        while self.long.run_next(run) || self.background.run_next(run) {}
     }
 
-    /// Ends the threads once their queues are empty. Returns those that have started since
-    /// [`start`](Jobs::start).
+    /// Ends the threads once their queues are empty, and returns them.
     pub fn stop(&self) -> Vec<JoinHandle<()>> {
-        self.tasks.close();
-        self.background.close();
-        [&self.fetches, &self.scripts, &self.searches].into_iter().flat_map(Pool::close).collect()
-    }
-}
-
-/// Runs work with the server, without keeping it alive.
-fn with_server(server: &Arc<Server>) -> impl Fn(Work) + use<> {
-    let server = Arc::downgrade(server);
-    move |work| {
-        if let Some(server) = server.upgrade() {
-            work(&server);
-        }
+        self.pools().into_iter().flat_map(Pool::close).collect()
     }
 }
 

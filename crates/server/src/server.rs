@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `build` | creates the state |
+//! | `catalog` | the catalog for workers; the cursors of its indexes |
 //! | `data_host` | what the server does for its data |
 //! | `instance` | the facts of this run |
 //! | `leave` | removes what a session leaves behind |
@@ -10,6 +11,7 @@
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
 
 pub(crate) mod build;
+mod catalog;
 pub(crate) mod data_host;
 pub(crate) mod instance;
 mod leave;

@@ -88,6 +88,7 @@ impl Running {
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);
         self.server.data.begin_closing();
+        self.server.jobs.refuse_all_waiting();
         drain::recall_forwarded(&self.server.data);
         for worker in self.server.workers.all() {
             worker.send(Message::Stop);
@@ -313,9 +314,9 @@ fn launch(
     if let Some(node_builder) = node_builder {
         node_builder.start(&server, start)?;
     }
-    let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    server.jobs.start(&server).map_err(Error::io("start a thread"))?;
     let measuring = memory_budget::start(Arc::clone(&server.data));
-    jobs.push(measuring.map_err(Error::io("start a thread"))?);
+    let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(start_indexing(&server).map_err(Error::io("start a thread"))?);
@@ -345,8 +346,8 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
     server.data.expiry_clock().unset();
     let workers = start_workers(&server, Vec::new())?;
     let committer = start_committer(&server)?;
-    let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
-    jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
+    server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    let jobs = vec![sweep::start(&server.data).map_err(Error::io("start a thread"))?];
     let queue = Arc::clone(&server.log.sync_queue);
     Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
 }

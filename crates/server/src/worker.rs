@@ -258,6 +258,7 @@ impl Worker {
                 self.check_awaited_streams();
                 self.server.stats.sample(now);
                 self.server.check_keys();
+                self.server.check_cursors();
                 self.has_expired_keys = true;
                 self.server.tls.expiries().warn(now);
             }

@@ -25,7 +25,10 @@
 //! Each segment matches at the first position where it fits. Segments of plain bytes are searched
 //! in linear time. Segments with `?` or classes use the bit-parallel Shift-And algorithm
 //! (Baeza-Yates and Gonnet, 1992): one step for each byte of the text and each 64 elements of the
-//! segment. So no pattern keeps a worker busy for long.
+//! segment. A `?` at either end of a searched segment is only skipped.
+//!
+//! [`check`] bounds these elements, so a client's pattern takes time in proportion to the text.
+//! [`Pattern::steps`] estimates that time, for callers that compare many patterns or long texts.
 
 use memchr::memmem;
 
@@ -35,6 +38,51 @@ const MAX_TEXT: usize = aryavarth::limits::MAX_KEY_LENGTH;
 /// them only if they are longer than [`SHORT`].
 const PREPARED: usize = 8;
 const SHORT: usize = 32;
+
+/// Maximum number of elements in all searched segments with `?` or classes, for [`check`].
+const MAX_SEARCHED_SETS: usize = 256;
+/// The [steps](Pattern::steps) of a comparison besides those for the bytes of the text.
+const STEPS_OF_CALL: usize = 64;
+/// Number of [steps](Pattern::steps) that take about a millisecond.
+pub const SHORT_STEPS: usize = 1 << 20;
+
+/// A comparison would take time in proportion to the product of both lengths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the pattern is too complex: its parts between two `*` that contain `?` or `[` may match \
+     {MAX_SEARCHED_SETS} bytes in all"
+)]
+pub struct TooComplex;
+
+/// Checks a pattern of a client, before it is compared with any text.
+///
+/// # Errors
+/// [`TooComplex`].
+pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
+    if pattern.len() <= MAX_SEARCHED_SETS {
+        return Ok(());
+    }
+    // `length` and `gap` count from the first element that is no `?`, and from the last one.
+    let (mut total, mut length, mut gap, mut has_sets) = (0, 0, 0, false);
+    let mut count = 0;
+    let mut is_searched = false;
+    for element in elements(pattern) {
+        count += usize::from(element != Element::Star);
+        match element {
+            _ if count > MAX_TEXT => return Ok(()),
+            Element::Star => {
+                total += if is_searched && has_sets { length } else { 0 };
+                (length, gap, has_sets, is_searched) = (0, 0, false, true);
+            }
+            Element::Set(ByteSet::ALL) => gap += usize::from(length > 0),
+            Element::Set(_) | Element::Byte(_) => {
+                has_sets |= gap > 0 || matches!(element, Element::Set(_));
+                length += 1 + std::mem::take(&mut gap);
+            }
+        }
+    }
+    if total > MAX_SEARCHED_SETS { Err(TooComplex) } else { Ok(()) }
+}
 
 /// The common beginning of all texts that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +119,7 @@ pub fn memory(pattern: &[u8]) -> usize {
     let has_sets = memchr::memchr2(b'?', b'[', pattern).is_some();
     let (of_element, of_table) = if has_sets { (64, 2048) } else { (2, 512) };
     let tables = stars.saturating_sub(1).min(PREPARED) * of_table;
-    pattern.len() + pattern.len().min(MAX_TEXT) * of_element + stars * size_of::<Search>() + tables
+    pattern.len() + pattern.len().min(MAX_TEXT) * of_element + stars * size_of::<Part>() + tables
 }
 
 /// A parsed pattern, to be compared with many texts.
@@ -79,6 +127,8 @@ pub fn memory(pattern: &[u8]) -> usize {
 pub struct Pattern {
     text: Box<[u8]>,
     shape: Shape,
+    /// The most steps that a search takes for a byte of the text.
+    steps_of_byte: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -87,8 +137,37 @@ enum Shape {
     TooLong,
     /// The pattern has no star.
     Whole(Segment),
-    /// The start of the text, the segments to search behind it, and the end of the text.
-    Parts(Segment, Vec<Search>, Segment),
+    /// The start of the text, the parts behind it, and the end of the text.
+    Parts(Segment, Vec<Part>, Segment),
+}
+
+/// A segment between two stars.
+#[derive(Clone, Debug)]
+struct Part {
+    /// Number of `?` at its start and at its end.
+    skipped: (usize, usize),
+    /// The elements between them, if there are any.
+    search: Option<Search>,
+}
+
+impl Part {
+    /// `number` counts the parts before it.
+    fn new(segment: Segment, number: usize) -> Part {
+        let (skipped, core) = segment.trim();
+        let search = match core.len() {
+            0 => None,
+            length if number < PREPARED || length > SHORT => Some(Search::new(core)),
+            _ => Some(Search::Short(core)),
+        };
+        Part { skipped, search }
+    }
+
+    /// The text after the first match.
+    fn pass<'t>(&self, text: &'t [u8]) -> Option<&'t [u8]> {
+        let text = text.get(self.skipped.0..)?;
+        let end = self.search.as_ref().map_or(Some(0), |search| search.find_end(text))?;
+        text.get(end + self.skipped.1..)
+    }
 }
 
 impl PartialEq for Pattern {
@@ -102,7 +181,29 @@ impl Eq for Pattern {}
 impl Pattern {
     /// Parses a pattern. Every text is a valid pattern.
     pub fn new(pattern: &[u8]) -> Pattern {
-        Pattern { text: pattern.into(), shape: read(pattern).unwrap_or(Shape::TooLong) }
+        let shape = read(pattern).unwrap_or(Shape::TooLong);
+        let parts = if let Shape::Parts(_, parts, _) = &shape { &parts[..] } else { &[] };
+        let searches = parts.iter().filter_map(|part| part.search.as_ref());
+        let steps_of_byte = searches.map(Search::steps_of_byte).max().unwrap_or(0);
+        Pattern { text: pattern.into(), shape, steps_of_byte }
+    }
+
+    /// Parses the pattern of a client.
+    ///
+    /// # Errors
+    /// If it fails the [`check`].
+    pub fn of_client(pattern: &[u8]) -> Result<Pattern, TooComplex> {
+        check(pattern).map(|()| Pattern::new(pattern))
+    }
+
+    /// An upper estimate of the time to compare a text of this length. A step is about a nanosecond.
+    pub fn steps(&self, length: usize) -> usize {
+        STEPS_OF_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
+    }
+
+    /// Whether a comparison takes much longer than a copy of the text.
+    pub fn is_slow(&self) -> bool {
+        self.steps_of_byte > 1
     }
 
     /// The pattern as it was written.
@@ -118,78 +219,68 @@ impl Pattern {
         match &self.shape {
             Shape::TooLong => false,
             Shape::Whole(segment) => segment.len() == text.len() && segment.opens(text),
-            Shape::Parts(first, searches, last) => {
+            Shape::Parts(first, parts, last) => {
                 let Some(end) = text.len().checked_sub(last.len()) else { return false };
                 if end < first.len() || !first.opens(text) || !last.opens(&text[end..]) {
                     return false;
                 }
-                let mut rest = &text[first.len()..end];
-                searches.iter().all(|search| match search.find_end(rest) {
-                    Some(end) => {
-                        rest = &rest[end..];
-                        true
-                    }
-                    None => false,
-                })
+                let middle = &text[first.len()..end];
+                parts.iter().try_fold(middle, |rest, part| part.pass(rest)).is_some()
             }
         }
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Element {
+    Star,
+    Byte(u8),
+    Set(ByteSet),
+}
+
+/// The elements of a pattern. Stars in a row are one star.
+fn elements(mut pattern: &[u8]) -> impl Iterator<Item = Element> {
+    std::iter::from_fn(move || {
+        let (element, rest) = match pattern {
+            [] => return None,
+            [b'*', ..] => {
+                let stars = pattern.iter().take_while(|byte| **byte == b'*').count();
+                (Element::Star, &pattern[stars..])
+            }
+            [b'?', rest @ ..] => (Element::Set(ByteSet::ALL), rest),
+            [b'[', class @ ..] => {
+                let (set, rest) = read_class(class);
+                (Element::Set(set), rest)
+            }
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (Element::Byte(*byte), rest),
+        };
+        pattern = rest;
+        Some(element)
+    })
+}
+
 /// Splits a pattern into its segments. `None` if it has too many elements.
 fn read(pattern: &[u8]) -> Option<Shape> {
-    let (mut segments, mut elements) = (vec![Segment::Bytes(Vec::new())], 0);
-    let mut rest = pattern;
-    while let Some((first, after)) = rest.split_first() {
-        if *first == b'*' {
-            // Stars in a row are one star.
-            if after.first() != Some(&b'*') {
-                if let Some(Segment::Sets(sets)) = segments.last_mut() {
+    let mut earlier = Vec::new();
+    let (mut segment, mut count) = (Segment::Bytes(Vec::new()), 0);
+    for element in elements(pattern) {
+        count += usize::from(element != Element::Star);
+        match element {
+            _ if count > MAX_TEXT => return None,
+            Element::Byte(byte) => segment.push_byte(byte),
+            Element::Set(set) => segment.push(set),
+            Element::Star => {
+                if let Segment::Sets(sets) = &mut segment {
                     sets.shrink_to_fit();
                 }
-                segments.push(Segment::Bytes(Vec::new()));
+                earlier.push(std::mem::replace(&mut segment, Segment::Bytes(Vec::new())));
             }
-            rest = after;
-            continue;
         }
-        elements += 1;
-        if elements > MAX_TEXT {
-            return None;
-        }
-        let segment = segments.last_mut().expect("there is one at first");
-        rest = match rest {
-            [b'?', after @ ..] => {
-                segment.push(ByteSet::ALL);
-                after
-            }
-            [b'[', class @ ..] => {
-                let (set, after) = read_class(class);
-                segment.push(set);
-                after
-            }
-            [b'\\', quoted, after @ ..] => {
-                segment.push_byte(*quoted);
-                after
-            }
-            _ => {
-                segment.push_byte(*first);
-                after
-            }
-        };
     }
-    let last = segments.pop()?;
-    if segments.is_empty() {
-        return Some(Shape::Whole(last));
-    }
-    let mut middle = segments.into_iter();
-    let first = middle.next()?;
-    let searches = middle.enumerate().map(|(number, segment)| {
-        match number < PREPARED || segment.len() > SHORT {
-            true => Search::new(segment),
-            false => Search::Short(segment),
-        }
-    });
-    Some(Shape::Parts(first, searches.collect(), last))
+    let mut earlier = earlier.into_iter();
+    let Some(first) = earlier.next() else { return Some(Shape::Whole(segment)) };
+    let parts = earlier.enumerate().map(|(number, part)| Part::new(part, number));
+    Some(Shape::Parts(first, parts.collect(), segment))
 }
 
 /// Parses a class. `class` is the text after `[`. Returns the bytes that match, and the text after
@@ -213,7 +304,7 @@ fn read_class(class: &[u8]) -> (ByteSet, &[u8]) {
             }
             [one, b'-', other, rest @ ..] => {
                 let (one, other) = (one.cast_signed(), other.cast_signed());
-                (one.min(other)..=one.max(other)).for_each(|byte| set.add(byte.cast_unsigned()));
+                set.add_range(one.min(other), one.max(other));
                 rest
             }
             [literal, rest @ ..] => {
@@ -235,6 +326,23 @@ impl ByteSet {
 
     fn add(&mut self, byte: u8) {
         self.0[usize::from(byte / 64)] |= 1 << (byte % 64);
+    }
+
+    fn add_range(&mut self, least: i8, most: i8) {
+        // The words begin with these signed bytes.
+        for (word, start) in self.0.iter_mut().zip([0, 64, -128, -64]) {
+            let (low, high) = (i32::from(least) - start, i32::from(most) - start);
+            if high >= 0 && low < 64 {
+                *word |= u64::MAX << low.max(0) & u64::MAX >> (63 - high.min(63));
+            }
+        }
+    }
+
+    /// The byte of a set that has exactly one.
+    fn single(&self) -> Option<u8> {
+        let at = self.0.iter().position(|word| *word != 0)?;
+        let byte = (64 * at) as u8 + self.0[at].trailing_zeros() as u8;
+        (*self == ByteSet::only(byte)).then_some(byte)
     }
 
     fn has(&self, byte: u8) -> bool {
@@ -283,6 +391,17 @@ impl Segment {
         }
     }
 
+    /// The numbers of `?` at its start and at its end, and the elements between them.
+    fn trim(self) -> ((usize, usize), Segment) {
+        let Segment::Sets(sets) = &self else { return ((0, 0), self) };
+        let is_any = |set: &&ByteSet| **set == ByteSet::ALL;
+        let before = sets.iter().take_while(is_any).count();
+        let after = sets[before..].iter().rev().take_while(is_any).count();
+        let core = &sets[before..sets.len() - after];
+        let bytes: Option<Vec<u8>> = core.iter().map(ByteSet::single).collect();
+        ((before, after), bytes.map_or_else(|| Segment::Sets(core.to_vec()), Segment::Bytes))
+    }
+
     /// Whether `text` begins with the segment. `text` must not be shorter.
     fn opens(&self, text: &[u8]) -> bool {
         match self {
@@ -322,6 +441,14 @@ impl Search {
             }
         }
         Search::Sets { length: sets.len(), masks }
+    }
+
+    fn steps_of_byte(&self) -> usize {
+        match self {
+            Search::Bytes(_) => 1,
+            Search::Short(segment) => 4 + segment.len(),
+            Search::Sets { length, .. } => 4 + length.div_ceil(64),
+        }
     }
 
     /// The end of the first match in `text`.
@@ -458,6 +585,36 @@ mod tests {
     }
 
     #[test]
+    fn only_long_searches_for_sets_are_refused() {
+        let (any, pairs) = ("?".repeat(30_000), "a?".repeat(128));
+        for accepted in [
+            format!("*{any}b{any}*"),
+            format!("a{any}b*c{any}d"),
+            format!("*{}*", "a".repeat(30_000)),
+            "*?".repeat(50_000),
+        ] {
+            assert_eq!(super::check(accepted.as_bytes()), Ok(()));
+            assert!(!Pattern::new(accepted.as_bytes()).is_slow());
+        }
+        assert_eq!(super::check(format!("*{pairs}*").as_bytes()), Ok(()));
+        for refused in [format!("*a{any}b*"), format!("*{pairs}b*"), "*[ab]".repeat(300)] {
+            assert_eq!(super::check(refused.as_bytes()), Err(TooComplex));
+        }
+    }
+
+    #[test]
+    fn a_range_has_the_bytes_between_its_ends() {
+        for least in (i8::MIN..=i8::MAX).step_by(3) {
+            for most in least..=i8::MAX {
+                let (mut set, mut expected) = (ByteSet::NONE, ByteSet::NONE);
+                set.add_range(least, most);
+                (least..=most).for_each(|byte| expected.add(byte.cast_unsigned()));
+                assert_eq!(set, expected, "{least} to {most}");
+            }
+        }
+    }
+
+    #[test]
     fn prefixes() {
         assert_eq!(prefix(b"*"), Prefix::Every);
         assert_eq!(prefix(b""), Prefix::Exact(b""));
@@ -496,6 +653,12 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_the_definition(pattern in "[ab*?^\\[\\]\\\\-]{0,9}", text in "[ab\\]-]{1,8}") {
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(matches(pattern, text), slow(pattern, text));
+        }
+
+        #[test]
+        fn skips_agree_with_the_definition(pattern in "[ab*?]{0,12}", text in "[ab]{1,10}") {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
             prop_assert_eq!(matches(pattern, text), slow(pattern, text));
         }

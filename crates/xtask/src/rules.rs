@@ -18,7 +18,10 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("data", "acl containment engine cluster replication resp settings topology values write-path"),
     ("exit", "engine"),
-    ("indexer", "cluster containment data engine resp search settings topology values write-path"),
+    (
+        "indexer",
+        "acl cluster containment data engine resp search settings topology values write-path",
+    ),
     ("search", "containment json resp values vectors"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),

@@ -240,7 +240,7 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, Scanned::Hash)?;
+    let scan = ElementScan::parse(cx, args, Scanned::Hash)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.hash(&args[1]).page(hashes, |fields, length| {
         let mut page = scan.page(length, reply)?;

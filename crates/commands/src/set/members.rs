@@ -132,7 +132,7 @@ fn smove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, Scanned::Set)?;
+    let scan = ElementScan::parse(cx, args, Scanned::Set)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.set(&args[1]).page(hashes, |members, length| {
         let mut page = scan.page(length, reply)?;

@@ -92,7 +92,7 @@ fn repeat(
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(args, Scanned::SortedSet)?;
+    let scan = ElementScan::parse(cx, args, Scanned::SortedSet)?;
     let hashes = |length| scan.hashes(length);
     let page = cx.sorted_set(&args[1]).page(hashes, |entries, length| {
         let mut page = scan.page(length, reply)?;

@@ -159,6 +159,11 @@ impl Output {
         !self.held.is_empty()
     }
 
+    /// Whether replies wait for a batch, or messages of the client are not published yet.
+    pub fn has_unreleased(&self) -> bool {
+        self.is_held() || !self.publications.is_empty()
+    }
+
     /// Drops everything from `start` on.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);

@@ -15,16 +15,25 @@ use std::sync::Arc;
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
+use aryavarth_values::glob::SHORT_STEPS;
 
-use super::registry::Audience;
+use super::registry::{Audience, Matching};
 use super::{Notifier, SHORT_BACKLOG};
 use crate::clients::message::{Content, Unaddressed};
 use crate::clients::{Delivery, Kind, Publication};
 
-/// Number of compared patterns and of recipients after which the workers address further events.
+/// Number of recipients after which the workers address further events.
 const ADDRESSED_AT_ONCE: usize = 4096;
 /// Bytes of such events that are sent and freed together.
 const DEFERRED_TOGETHER: usize = 256 << 10;
+
+/// How far a worker has addressed a list of messages.
+#[derive(Debug, Default)]
+pub struct Addressing {
+    /// Number of messages that are done.
+    done: usize,
+    next: Matching,
+}
 
 impl Notifier {
     /// Publishes an event to the clients of this node.
@@ -34,17 +43,23 @@ impl Notifier {
         events.send();
     }
 
-    /// The deliveries of message `number` to the clients of a worker. `None` after the last message.
+    /// Works on the next message for a step. Once that is done, returns its deliveries to the clients
+    /// of a worker. `None` after the last message.
     pub fn address(
         &self,
         messages: &Unaddressed,
-        number: usize,
+        progress: &mut Addressing,
         worker: usize,
     ) -> Option<Vec<Delivery>> {
-        let (channel, payload) = messages.words.args().from(2 * number).pairs().next()?;
+        let words = messages.words.args().from(2 * progress.done).pairs().next()?;
+        if self.registry.match_further(words.0, &mut progress.next).is_continue() {
+            return Some(Vec::new());
+        }
+        let matching = std::mem::take(&mut progress.next);
+        progress.done += 1;
         let audience = Audience { worker: Some(worker), newest: messages.newest };
         let mut publication = Publication::default();
-        self.registry.add_message(&mut publication, audience, Kind::Channel, channel, payload);
+        self.registry.add_message(&mut publication, audience, Kind::Channel, words, &matching);
         let (_, deliveries) = publication.deliveries.pop().unwrap_or_default();
         self.add_backlog(&deliveries);
         Some(deliveries)
@@ -55,8 +70,8 @@ impl Notifier {
 pub(super) struct Events<'n> {
     notifier: &'n Notifier,
     publication: Publication,
-    /// Number of patterns that were compared.
-    compared: usize,
+    /// The steps of all comparisons with patterns.
+    steps: usize,
     /// Whether the workers address further messages.
     is_deferring: bool,
     /// The channels and payloads of the deferred messages.
@@ -67,7 +82,7 @@ impl<'n> Events<'n> {
     pub fn new(notifier: &'n Notifier) -> Events<'n> {
         let (publication, deferred) = Default::default();
         let is_deferring = notifier.backlog() > SHORT_BACKLOG;
-        Events { notifier, publication, compared: 0, is_deferring, deferred }
+        Events { notifier, publication, steps: 0, is_deferring, deferred }
     }
 
     /// Adds an event, if clients can subscribe to its class.
@@ -86,18 +101,23 @@ impl<'n> Events<'n> {
     }
 
     fn add_message(&mut self, channel: &[u8], payload: &[u8]) {
-        if self.is_deferring {
-            self.deferred.push([channel, &[]]);
-            self.deferred.push([payload, &[]]);
-            if self.deferred.memory() > DEFERRED_TOGETHER {
-                self.send();
-            }
+        let (registry, publication) = (&self.notifier.registry, &mut self.publication);
+        if !self.is_deferring
+            && let Some(matching) = registry.match_at_once(channel)
+        {
+            let words = (channel, payload);
+            registry.add_message(publication, Audience::ALL, Kind::Channel, words, &matching);
+            self.steps += matching.steps();
+            self.is_deferring =
+                self.steps > SHORT_STEPS / 4 || publication.receivers > ADDRESSED_AT_ONCE;
             return;
         }
-        let (registry, publication) = (&self.notifier.registry, &mut self.publication);
-        self.compared +=
-            registry.add_message(publication, Audience::ALL, Kind::Channel, channel, payload);
-        self.is_deferring = self.compared + publication.receivers > ADDRESSED_AT_ONCE;
+        self.is_deferring = true;
+        self.deferred.push([channel, &[]]);
+        self.deferred.push([payload, &[]]);
+        if self.deferred.memory() > DEFERRED_TOGETHER {
+            self.send();
+        }
     }
 
     /// Sends the events so far.

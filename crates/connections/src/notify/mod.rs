@@ -48,6 +48,7 @@ use aryavarth_write_path::{Note, Observed, Observer};
 use parking_lot::Mutex;
 
 use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
+pub use self::key_events::Addressing;
 use self::key_events::Events;
 use self::monitors::Monitors;
 use self::registry::Registry;

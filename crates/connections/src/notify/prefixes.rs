@@ -6,6 +6,7 @@
 //! ```
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use aryavarth_values::glob::{self, Prefix};
@@ -42,11 +43,21 @@ impl Prefixes {
         }
     }
 
-    /// The patterns that begin like `channel`. Others do not match it.
-    pub(super) fn candidates(&self, channel: &[u8]) -> impl Iterator<Item = &Arc<[u8]>> {
-        let lengths = self.lengths.iter().enumerate().take(channel.len() + 1);
+    /// The patterns that begin like `channel`. Others do not match it. With `after`, which is one of
+    /// them, only those that follow it.
+    pub(super) fn candidates<'p>(
+        &'p self,
+        channel: &'p [u8],
+        after: Option<&'p [u8]>,
+    ) -> impl Iterator<Item = &'p Arc<[u8]>> {
+        let first = after.map_or(0, |pattern| start(pattern).len());
+        let lengths = self.lengths.iter().enumerate().take(channel.len() + 1).skip(first);
         let lengths = lengths.filter(|(_, count)| **count > 0).map(|(length, _)| length);
-        lengths.filter_map(|length| self.patterns.get(&channel[..length])).flatten()
+        let of_length = move |length: usize| {
+            let from = after.filter(|_| length == first).map_or(Bound::Unbounded, Bound::Excluded);
+            Some(self.patterns.get(&channel[..length])?.range::<[u8], _>((from, Bound::Unbounded)))
+        };
+        lengths.filter_map(of_length).flatten()
     }
 }
 
@@ -71,12 +82,14 @@ mod tests {
             all.iter().map(|pattern| pattern.as_bytes().into()).collect();
         patterns.iter().for_each(|pattern| prefixes.add(pattern));
         let found = |prefixes: &Prefixes, channel: &str| {
-            let found = prefixes.candidates(channel.as_bytes());
+            let found = prefixes.candidates(channel.as_bytes(), None);
             found.map(|name| String::from_utf8(name.to_vec()).unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(found(&prefixes, "news"), ["*", "*s", "?", "n*", "new[st]", "news"]);
         assert_eq!(found(&prefixes, ""), ["*", "*s", "?"]);
         assert_eq!(found(&prefixes, &"x".repeat(LONGEST + 9)).len(), 4);
+        let later = |after: &str| prefixes.candidates(b"news", Some(after.as_bytes())).count();
+        assert_eq!(["*", "?", "n*", "news"].map(later), [5, 3, 2, 0]);
         patterns.iter().for_each(|pattern| prefixes.remove(pattern));
         assert!(prefixes.patterns.is_empty() && prefixes.lengths == [0; LONGEST + 1]);
     }

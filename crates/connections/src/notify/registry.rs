@@ -6,10 +6,11 @@
 //! ```
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_values::glob::Pattern;
+use aryavarth_values::glob::{Pattern, SHORT_STEPS};
 use parking_lot::RwLock;
 
 use super::prefixes::Prefixes;
@@ -28,7 +29,7 @@ pub struct Registry {
 /// The subscribers of a channel or a pattern. Never empty.
 struct Subscribers {
     /// `None` for a channel.
-    pattern: Option<Pattern>,
+    pattern: Option<Arc<Pattern>>,
     by_worker: Vec<WorkerSubscribers>,
 }
 
@@ -64,6 +65,23 @@ impl Audience {
     pub const ALL: Audience = Audience { worker: None, newest: u64::MAX };
 }
 
+/// The search for the patterns that match one channel. Clients choose the patterns and the channel,
+/// so it runs in steps.
+#[derive(Debug, Default)]
+pub struct Matching {
+    matched: Vec<Arc<Pattern>>,
+    /// The pattern that ended the last step.
+    last: Option<Arc<Pattern>>,
+    /// The [steps](Pattern::steps) so far.
+    steps: usize,
+}
+
+impl Matching {
+    pub fn steps(&self) -> usize {
+        self.steps
+    }
+}
+
 impl Registry {
     /// The number of the newest subscription.
     pub fn newest(&self) -> u64 {
@@ -77,7 +95,8 @@ impl Registry {
             if is_pattern {
                 self.prefixes.write().add(name);
             }
-            Subscribers { pattern: is_pattern.then(|| Pattern::new(name)), by_worker: Vec::new() }
+            let pattern = is_pattern.then(|| Arc::new(Pattern::new(name)));
+            Subscribers { pattern, by_worker: Vec::new() }
         });
         let newest = self.newest.fetch_add(1, Ordering::Relaxed) + 1;
         let by_worker = &mut subscribers.by_worker;
@@ -125,52 +144,73 @@ impl Registry {
         by_worker.map(|known| known.clients.len()).sum()
     }
 
-    /// The channels with subscribers that match a pattern, in order.
-    pub fn names(&self, kind: Kind, pattern: Option<&Pattern>) -> Vec<Arc<[u8]>> {
-        let table = self.tables[kind.index()].read();
-        let matches = |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| pattern.matches(name));
-        let mut names: Vec<Arc<[u8]>> = table.keys().filter(matches).cloned().collect();
-        names.sort_unstable();
-        names
+    /// The channels with subscribers, in no order.
+    pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
+        self.tables[kind.index()].read().keys().cloned().collect()
     }
 
-    /// Addresses a message to the subscribers of a channel, and of the patterns that match it. They
-    /// share its bytes.
-    pub fn address(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> Publication {
+    /// The patterns that match a channel. `None` if the search is too long for a worker.
+    pub fn match_at_once(&self, channel: &[u8]) -> Option<Matching> {
+        let mut matching = Matching::default();
+        self.match_briefly(channel, &mut matching).is_none().then_some(matching)
+    }
+
+    /// Continues a search for about a millisecond, and for one further pattern. Breaks at its end.
+    pub fn match_further(&self, channel: &[u8], matching: &mut Matching) -> ControlFlow<()> {
+        let Some(next) = self.match_briefly(channel, matching) else {
+            return ControlFlow::Break(());
+        };
+        // It may take long, so no table is locked.
+        if next.matches(channel) {
+            matching.matched.push(Arc::clone(&next));
+        }
+        matching.last = Some(next);
+        ControlFlow::Continue(())
+    }
+
+    /// Compares patterns for at most a millisecond. Returns the first one that it has left out.
+    fn match_briefly(&self, channel: &[u8], matching: &mut Matching) -> Option<Arc<Pattern>> {
+        let Matching { matched, last, steps } = matching;
+        let most = *steps + SHORT_STEPS;
+        let (table, prefixes) = (self.tables[Kind::Pattern.index()].read(), self.prefixes.read());
+        let names = prefixes.candidates(channel, last.as_deref().map(Pattern::text));
+        for pattern in names.filter_map(|name| table.get(name)?.pattern.as_ref()) {
+            *steps += pattern.steps(channel.len());
+            if *steps > most {
+                return Some(Arc::clone(pattern));
+            }
+            if pattern.matches(channel) {
+                matched.push(Arc::clone(pattern));
+            }
+        }
+        None
+    }
+
+    /// Addresses a channel and a payload to the subscribers of the channel, and of the patterns that
+    /// match it. They share its bytes.
+    pub fn address(&self, kind: Kind, words: (&[u8], &[u8]), matching: &Matching) -> Publication {
         let mut publication = Publication::default();
-        self.add_message(&mut publication, Audience::ALL, kind, channel, payload);
+        self.add_message(&mut publication, Audience::ALL, kind, words, matching);
         publication
     }
 
-    /// As [`address`](Registry::address), in one publication with other messages. Returns the number
-    /// of patterns that it has compared.
+    /// As [`address`](Registry::address), in one publication with other messages.
     pub fn add_message(
         &self,
         publication: &mut Publication,
         audience: Audience,
         kind: Kind,
-        channel: &[u8],
-        payload: &[u8],
-    ) -> usize {
-        let mut compared = 0;
+        (channel, payload): (&[u8], &[u8]),
+        matching: &Matching,
+    ) {
         let mut message = Addressed { audience, channel, payload, rest: None, publication };
-        let table = self.tables[kind.index()].read();
-        if let Some((name, subscribers)) = table.get_key_value(channel) {
-            message.add(kind, name, subscribers);
-        }
-        drop(table);
-        if kind == Kind::Channel {
-            let table = self.tables[Kind::Pattern.index()].read();
-            let prefixes = self.prefixes.read();
-            for name in prefixes.candidates(channel) {
-                compared += 1;
-                let Some(subscribers) = table.get(name) else { continue };
-                if subscribers.pattern.as_ref().is_some_and(|pattern| pattern.matches(channel)) {
-                    message.add(Kind::Pattern, name, subscribers);
-                }
+        let patterns = matching.matched.iter().map(|pattern| (Kind::Pattern, pattern.text()));
+        for (kind, name) in [(kind, channel)].into_iter().chain(patterns) {
+            if let Some((name, subscribers)) = self.tables[kind.index()].read().get_key_value(name)
+            {
+                message.add(kind, name, subscribers);
             }
         }
-        compared
     }
 }
 
@@ -212,7 +252,11 @@ mod tests {
 
     /// Who gets a message: each worker with its clients, in the order of delivery.
     fn recipients(registry: &Registry, kind: Kind, channel: &str) -> Vec<(usize, Vec<u64>)> {
-        let publication = registry.address(kind, channel.as_bytes(), b"x");
+        let matching = match kind {
+            Kind::Channel => registry.match_at_once(channel.as_bytes()).unwrap(),
+            _ => Matching::default(),
+        };
+        let publication = registry.address(kind, (channel.as_bytes(), b"x"), &matching);
         let mut found = Vec::new();
         for (worker, deliveries) in &publication.deliveries {
             for delivery in deliveries {
@@ -248,8 +292,24 @@ mod tests {
         assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1]), (0, vec![1])]);
         assert_eq!(recipients(&registry, Kind::Channel, "now"), [(0, vec![1])]);
         assert!(recipients(&registry, Kind::Shard, "now").is_empty());
-        let pattern = Pattern::new(b"x*");
-        assert_eq!(registry.names(Kind::Channel, None).len(), 1);
-        assert!(registry.names(Kind::Channel, Some(&pattern)).is_empty());
+        assert_eq!(registry.names(Kind::Channel).len(), 1);
+    }
+
+    #[test]
+    fn costly_comparisons_take_several_steps_and_miss_no_pattern() {
+        let (registry, clients) = (Registry::default(), clients(&[0]));
+        for number in 0..10 {
+            for pattern in [format!("*a?{number}*"), format!("a*a?{number}*")] {
+                registry.add(Kind::Pattern, &pattern.as_bytes().into(), &clients[0]);
+            }
+        }
+        let channel = ("a".repeat(60_000) + "1aa7").into_bytes();
+        assert!(registry.match_at_once(&channel).is_none());
+        let (mut matching, mut steps) = (Matching::default(), 1);
+        while registry.match_further(&channel, &mut matching).is_continue() {
+            steps += 1;
+        }
+        assert!(steps >= 5, "{steps}");
+        assert_eq!(registry.address(Kind::Channel, (&channel, b"x"), &matching).receivers, 4);
     }
 }

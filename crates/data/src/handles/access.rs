@@ -11,7 +11,7 @@ use super::changes::OpenChange;
 use super::context::Mode;
 use super::known_ranks::{KnownRank, KnownRanks};
 use super::tally::Tally;
-use super::work::ElementReads;
+use super::work::{ElementReads, Thread};
 use crate::Lookups;
 use crate::Sender;
 use crate::error::CommandError;
@@ -70,6 +70,7 @@ pub struct DataAccess<'s> {
     pub(crate) has_looked_up: bool,
     /// The elements of large collections that the current command reads.
     pub element_reads: ElementReads,
+    pub thread: Thread,
     /// The ranks of the collection from which a command last drew random elements.
     pub(crate) known_ranks: KnownRanks,
     /// The rank of the start of the range whose elements a command last counted.
@@ -119,6 +120,7 @@ impl<'s> DataAccess<'s> {
             has_written: false,
             has_looked_up: false,
             element_reads: ElementReads::UNLIMITED,
+            thread: Thread::Worker,
             known_ranks: KnownRanks::default(),
             known_start: KnownRank::default(),
             copies: data.charge(sender),

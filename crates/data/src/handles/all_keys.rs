@@ -25,7 +25,7 @@ pub use self::scan::{Matches, OnCorruption, POSITION_BITS, Scan, Types, show_mat
 pub use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::ClientFlags;
 use crate::Context;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, DISCONNECTED};
 use crate::handles::access::is_hidden;
 use crate::handles::context::Mode;
 
@@ -35,35 +35,37 @@ const FIRST_STEP: usize = 1 << 8;
 const LONGEST_STEP: usize = 1 << 16;
 
 const ENDING: CommandError = CommandError::retry("TRYAGAIN This node is shutting down");
-const LEFT: CommandError = CommandError::text("ERR client disconnected");
 
 /// The command that scans all keys of its database, and its client.
 #[derive(Clone)]
 struct Asker {
     mode: Mode,
+    /// Whether it is part of a unit that ends with its connection.
+    is_in_stoppable_unit: bool,
     keyspace: Keyspace,
     client: Arc<ClientFlags>,
     hidden_until: Option<UnixMillis>,
 }
 
 impl Asker {
-    fn of(cx: &Context<'_, '_>) -> Asker {
+    fn of(cx: &mut Context<'_, '_>) -> Asker {
         let (client, hidden_until) = (Arc::clone(cx.caller.flags), cx.access.hidden_until());
-        Asker { mode: cx.mode, keyspace: cx.keyspace().clone(), client, hidden_until }
+        let (is_in_stoppable_unit, keyspace) = (cx.work().may_stop(), cx.keyspace().clone());
+        Asker { mode: cx.mode, is_in_stoppable_unit, keyspace, client, hidden_until }
     }
 
     fn sees(&self, entry: &EntryRef<'_>) -> bool {
         !is_hidden(entry.expires_at, self.hidden_until)
     }
 
-    /// Ends a scan if the server is closing or the client has left. A transaction goes on, so that
-    /// it is not left half done.
+    /// Ends a scan if the server is closing or the client has left. A transaction on a worker goes
+    /// on, so that it is not left half done.
     fn check(&self, data: &Data) -> CommandResult {
         match self.mode {
-            Mode::Transaction => Ok(()),
+            Mode::Transaction if !self.is_in_stoppable_unit => Ok(()),
             Mode::Single if data.shutdown.is_closing() => Err(ENDING),
-            Mode::Single if self.client.killed.load(Ordering::Relaxed) => Err(LEFT),
-            Mode::Single => Ok(()),
+            _ if self.client.killed.load(Ordering::Relaxed) => Err(DISCONNECTED),
+            _ => Ok(()),
         }
     }
 }

@@ -539,7 +539,7 @@ impl<'c, 's> Context<'c, 's> {
         if self.access.records_lock.is_some() {
             return Ok(FoundRoot::Current);
         }
-        if self.access.source == Source::Follower {
+        if self.access.source == Source::Follower && self.access.snapshot.is_none() {
             return Err(Needs::RecordsLock.into());
         }
         let is_current = self.sees_uncommitted() || self.was_locked_and_unchanged(key);

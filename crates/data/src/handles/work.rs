@@ -1,5 +1,7 @@
 //! Counts the elements and bytes that a command reads, so that long work runs on another thread.
 
+use std::sync::atomic::Ordering;
+
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::Args;
@@ -7,8 +9,7 @@ use aryavarth_resp::Args;
 use super::context::{LARGE, Mode};
 use super::copies::LONG_WRITE;
 use crate::Context;
-use crate::error::{CommandResult, Needs};
-use crate::handles::access::Source;
+use crate::error::{CommandResult, DISCONNECTED, Needs};
 
 /// Maximum number of elements that a command reads on its worker.
 const MAX_ON_WORKER: usize = 10_000;
@@ -16,6 +17,18 @@ const MAX_ON_WORKER: usize = 10_000;
 pub const MAX_ARGUMENTS_ON_WORKER: usize = 5000;
 /// Number of elements after which the reader pauses, so that the store can free memory.
 const REPIN_INTERVAL: usize = 1024;
+
+/// The thread on which a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Thread {
+    /// The worker of its connection.
+    Worker,
+    /// The worker, in a script or a transaction that can be undone and run again on another thread.
+    WorkerInMovableUnit,
+    /// A thread that serves no other client. Writes stay private until the end, so work can stop
+    /// at any point.
+    Own,
+}
 
 /// The elements of large collections that a command reads.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +80,7 @@ impl Work<'_, '_, '_> {
         if reads.count.saturating_add(count as usize) <= reads.most {
             return Ok(());
         }
-        if !self.is_movable() {
+        if !self.is_movable() && self.cx.access.thread != Thread::WorkerInMovableUnit {
             return Ok(());
         }
         Err(Needs::OtherThread.into())
@@ -100,23 +113,31 @@ impl Work<'_, '_, '_> {
         self.expect_bytes(length.unwrap_or(0))
     }
 
-    /// Called before work that is too long for a worker.
+    /// Called before work that is too long for a worker, and between its steps.
     ///
     /// # Errors
-    /// On a worker, if the command can run again on another thread.
+    /// On a worker, if the command can run again on another thread. There, if its client is gone.
     #[cold]
     pub fn expect_much(&mut self) -> CommandResult {
+        self.check_client()?;
         self.expect_elements(u64::MAX)
     }
 
-    /// Whether the command can run on another thread. Some stay on their worker: those in a
-    /// transaction, which holds its queue; those on a follower, which applies no entries while they
-    /// read; and those that may wait for their keys, which is only possible while they hold the
-    /// queue.
+    /// Ends work on another thread if its client was killed, or its user revoked.
+    pub fn check_client(&self) -> CommandResult {
+        let is_gone = self.may_stop() && self.cx.caller.flags.killed.load(Ordering::Relaxed);
+        if is_gone { Err(DISCONNECTED) } else { Ok(()) }
+    }
+
+    /// Whether the work may end with its connection. A replay has acknowledged its writes.
+    pub(crate) fn may_stop(&self) -> bool {
+        self.cx.access.thread == Thread::Own && !self.cx.caller.sender.is_trusted()
+    }
+
+    /// Whether the command can run on another thread by itself. A transaction moves only as a whole,
+    /// and a command can wait for its keys only while it holds their queue.
     pub fn is_movable(&self) -> bool {
-        self.cx.mode == Mode::Single
-            && self.cx.access.source != Source::Follower
-            && !self.cx.spec.waits_for_keys()
+        self.cx.mode == Mode::Single && !self.cx.spec.waits_for_keys()
     }
 
     /// Whether the command has too many arguments for its worker.
@@ -132,6 +153,7 @@ impl Work<'_, '_, '_> {
         self.cx.access.element_reads.count += 1;
         if self.cx.access.element_reads.count.is_multiple_of(REPIN_INTERVAL) {
             self.cx.access.reader.interrupted(|| ());
+            self.check_client()?;
         }
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use regex::{Regex, RegexBuilder};
 
-use super::Step;
 use super::select::Search;
+use super::{Step, long_match};
 use crate::size::{Size, is_container};
 use crate::{Budget, JsonError, Value, number};
 
@@ -143,6 +143,8 @@ fn compare(
 const PROGRAM_SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
 /// Bytes of a compiled expression that count as one step for each byte of text.
 const PROGRAM_BYTES_OF_STEP: usize = 2 << 10;
+/// Steps of a match above which it runs in parts, so that its caller can stop it.
+const UNINTERRUPTED_STEPS: usize = 1 << 20;
 /// Steps to compile one byte of an expression. A class of Unicode characters is slow.
 const STEPS_OF_PATTERN_BYTE: usize = 20_000;
 /// Maximum memory of the states that a search remembers, in bytes.
@@ -166,7 +168,13 @@ impl Patterns {
             self.0.insert(pattern.to_owned(), compiled);
         }
         let Some((expression, size)) = &self.0[pattern] else { return Ok(false) };
-        budget.spend((1 + text.len()).saturating_mul(size / PROGRAM_BYTES_OF_STEP))?;
+        let steps = (1 + text.len()).saturating_mul(size / PROGRAM_BYTES_OF_STEP);
+        budget.spend(steps)?;
+        if steps > UNINTERRUPTED_STEPS
+            && let Some(is_match) = long_match::is_match(pattern, text, budget)?
+        {
+            return Ok(is_match);
+        }
         Ok(expression.is_match(text))
     }
 }

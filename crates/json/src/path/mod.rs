@@ -1,6 +1,7 @@
 //! Paths as Redis has them: those with `$`, which resemble RFC 9535, and the old ones, such as `.a.b`.
 
 mod filter;
+mod long_match;
 mod parser;
 mod select;
 

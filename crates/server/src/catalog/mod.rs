@@ -40,8 +40,26 @@ impl Catalog {
     /// # Errors
     /// If the bytes are corrupt.
     pub fn of_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
-        let mut catalog = Catalog::default();
-        for entry in decode(stored).map_err(CommandError::because)? {
+        let entries = decode(stored).map_err(CommandError::because)?;
+        Ok(Catalog::default().successor(config, entries))
+    }
+
+    /// Whether some of the entries are libraries that this catalog has not loaded.
+    fn lacks_libraries(&self, entries: &[Entry]) -> bool {
+        let known = self.libraries.by_code();
+        entries.iter().any(|it| matches!(it, Entry::Library(code) if !known.contains_key(&**code)))
+    }
+
+    /// The catalog of these stored entries. Loads only the libraries that this one lacks.
+    fn successor(&self, config: &LiveConfig, entries: Vec<Entry>) -> Catalog {
+        let (mut catalog, known) = (Catalog::default(), self.libraries.by_code());
+        for entry in entries {
+            if let Entry::Library(code) = &entry
+                && let Some(loaded) = known.get(&**code)
+            {
+                catalog.libraries.reuse(loaded);
+                continue;
+            }
             let Err(error) = catalog.add(config, &entry, IfExists::Replace, Origin::Stored) else {
                 continue;
             };
@@ -51,7 +69,7 @@ impl Catalog {
                 catalog.libraries.keep_unloaded(code);
             }
         }
-        Ok(catalog)
+        catalog
     }
 
     /// # Errors

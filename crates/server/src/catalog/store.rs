@@ -35,14 +35,35 @@ const MAX_CLUSTERED: usize = (MAX_SETTING_VALUE - 64) / 4 * 3;
 const TOO_LARGE_FOR_CLUSTER: CommandError = CommandError::text(
     "ERR the functions and indexes are too long for a cluster: together they have less than 384 KiB",
 );
+/// Maximum bytes of a stored catalog that a worker decodes.
+const DECODED_ON_WORKER: usize = 512 << 10;
 
 #[derive(Default)]
 pub(crate) struct CatalogStore {
     known: RwLock<Option<Known>>,
+    /// Held while libraries are loaded, so that only one thread does that. No worker takes it.
+    loading: Mutex<()>,
+    load: Mutex<Load>,
     /// Held while the catalog is changed. It is taken before the lock of any key.
     changing: Mutex<()>,
     /// On a replicated server: the setting that the feed has got last.
     described: Mutex<Described>,
+}
+
+/// The load that workers have asked for.
+#[derive(Default)]
+enum Load {
+    #[default]
+    Idle,
+    Started,
+    /// The next request gets the error, and the one after it tries again.
+    Failed(CommandError),
+}
+
+enum Found {
+    Known(Arc<Catalog>),
+    /// The epoch and the payload of a catalog that is not loaded yet.
+    Changed(u64, Option<Vec<u8>>),
 }
 
 #[derive(Default)]
@@ -76,36 +97,108 @@ impl Known {
 }
 
 impl CatalogStore {
-    /// The current catalog.
+    /// The current catalog. It may have to load libraries, so this is not for workers.
     ///
     /// # Errors
     /// If the stored one cannot be read.
     pub(crate) fn current(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
-        let epoch = data.cluster().map_or(0, epoch_of);
-        if let Some(known) = &*self.known.read()
-            && known.epoch == epoch
-        {
-            return Ok(Arc::clone(known.newest(data)));
+        if let Some(catalog) = self.up_to_date(data) {
+            return Ok(catalog);
         }
+        let _loading = self.loading.lock();
+        match self.look_up(data)? {
+            Found::Known(catalog) => Ok(catalog),
+            Found::Changed(epoch, payload) => {
+                let entries = decoded(payload.as_deref())?;
+                Ok(self.install(data, (epoch, payload), entries))
+            }
+        }
+    }
+
+    /// The current catalog, for a worker. `None` while another thread has to load it: the first such
+    /// call runs `start_load`, which must lead to a call of [`load`](CatalogStore::load).
+    ///
+    /// # Errors
+    /// If the stored one cannot be read.
+    pub(crate) fn loaded(
+        &self,
+        data: &Data,
+        start_load: impl FnOnce(),
+    ) -> Result<Option<Arc<Catalog>>, CommandError> {
+        if let Some(catalog) = self.up_to_date(data) {
+            return Ok(Some(catalog));
+        }
+        let mut load = self.load.lock();
+        match std::mem::take(&mut *load) {
+            Load::Idle => {}
+            Load::Failed(error) => return Err(error),
+            Load::Started => {
+                *load = Load::Started;
+                return Ok(None);
+            }
+        }
+        let (epoch, payload) = match self.look_up(data)? {
+            Found::Known(catalog) => return Ok(Some(catalog)),
+            Found::Changed(epoch, payload) => (epoch, payload),
+        };
+        if payload.as_ref().is_none_or(|payload| payload.len() <= DECODED_ON_WORKER) {
+            let entries = decoded(payload.as_deref())?;
+            if !self.last_known().lacks_libraries(&entries) {
+                return Ok(Some(self.install(data, (epoch, payload), entries)));
+            }
+        }
+        *load = Load::Started;
+        start_load();
+        Ok(None)
+    }
+
+    /// Loads the catalog for the workers that wait for it.
+    pub(crate) fn load(&self, data: &Data) {
+        let outcome = self.current(data);
+        *self.load.lock() = outcome.map_or_else(Load::Failed, |_| Load::Idle);
+    }
+
+    /// The catalog that was loaded last. It may be outdated, and is empty after a start.
+    pub(crate) fn last_known(&self) -> Arc<Catalog> {
+        self.known.read().as_ref().map(|known| Arc::clone(&known.catalog)).unwrap_or_default()
+    }
+
+    fn up_to_date(&self, data: &Data) -> Option<Arc<Catalog>> {
+        let (epoch, known) = (data.cluster().map_or(0, epoch_of), self.known.read());
+        known.as_ref().filter(|known| known.epoch == epoch).map(|it| Arc::clone(it.newest(data)))
+    }
+
+    /// Compares the stored catalog with the known one.
+    fn look_up(&self, data: &Data) -> Result<Found, CommandError> {
+        let epoch = data.cluster().map_or(0, epoch_of);
         let payload = match data.cluster() {
             None => stored(data)?,
             Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
         };
-        let mut known = self.known.write();
-        // A change may have come first.
-        if let Some(known) = &mut *known
+        if let Some(known) = &mut *self.known.write()
             && (known.epoch == epoch || known.payload == payload)
         {
             known.epoch = epoch;
-            return Ok(Arc::clone(&known.catalog));
+            return Ok(Found::Known(Arc::clone(&known.catalog)));
         }
-        let catalog = match &payload {
-            Some(payload) => Catalog::of_stored(data.config(), payload).map_err(invalid)?,
-            None => Catalog::default(),
-        };
-        let catalog = Arc::new(catalog);
+        Ok(Found::Changed(epoch, payload))
+    }
+
+    /// Makes the catalog of these entries the known one. Readers do not wait for its libraries.
+    fn install(
+        &self,
+        data: &Data,
+        (epoch, payload): (u64, Option<Vec<u8>>),
+        entries: Vec<Entry>,
+    ) -> Arc<Catalog> {
+        let catalog = Arc::new(self.last_known().successor(data.config(), entries));
+        let mut known = self.known.write();
+        // A change may have come first.
+        if let Some(known) = known.as_ref().filter(|known| known.epoch == epoch) {
+            return Arc::clone(&known.catalog);
+        }
         *known = Some(Known::new(epoch, payload, Arc::clone(&catalog)));
-        Ok(catalog)
+        catalog
     }
 
     /// Changes the catalog, and returns once the change is durable. Blocks. If another node changes
@@ -199,9 +292,12 @@ impl CatalogStore {
     }
 }
 
+fn decoded(stored: Option<&[u8]>) -> Result<Vec<Entry>, CommandError> {
+    stored.map_or(Ok(Vec::new()), decode).map_err(|error| invalid(CommandError::because(error)))
+}
+
 fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<Entry>, CommandError> {
-    let Some(stored) = stored else { return Ok(Vec::new()) };
-    let mut entries = decode(&stored).map_err(|error| invalid(CommandError::because(error)))?;
+    let mut entries = decoded(stored.as_deref())?;
     // An import into a directory does not check definitions. An invalid one would fail each restore.
     entries.retain(|entry| !matches!(entry, Entry::Index(it) if Definition::of_entry(it).is_err()));
     Ok(entries)

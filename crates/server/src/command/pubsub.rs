@@ -13,17 +13,19 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Channels, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::clients::{Kind, Publication};
+use aryavarth_connections::notify::registry::{Matching, Registry};
 use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_data::handles::context::Mode;
-use aryavarth_resp::{Args, Command as Request, Protocol, Reply};
-use aryavarth_values::glob::Pattern;
+use aryavarth_resp::{Args, Command as Request, OwnedRequest, Protocol, Reply};
+use aryavarth_values::glob::{self, Pattern, SHORT_STEPS};
 
 use crate::command::{Command, Registered};
 use crate::psync::replica::sentinels;
 use crate::run::ServerContext;
 use crate::run::unit::Effect;
+use crate::server::Server;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe)
@@ -185,6 +187,7 @@ fn psubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    args.iter().skip(1).try_for_each(glob::check)?;
     begin(cx, args, Kind::Pattern, reply)
 }
 
@@ -279,15 +282,59 @@ pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, co
 
 /// `PUBLISH channel message`
 fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let server = cx.server();
-    let mut message = server.notifier.registry().address(Kind::Channel, &args[1], &args[2]);
+    let (server, sender) = (cx.server(), cx.session.sender());
+    let registry = server.notifier.registry();
+    if let Some(matching) = registry.match_at_once(&args[1]) {
+        return send(cx, message_of(server, sender, args, &matching), reply);
+    }
+    let check = expect_comparisons(cx)?;
+    if cx.mode == Mode::Transaction {
+        let matching = match_all(registry, &args[1], check)?;
+        return send(cx, message_of(server, sender, args, &matching), reply);
+    }
+    let request = OwnedRequest::copy(args);
+    cx.offload(reply, move |server, reply| {
+        let args = request.args();
+        let matching = match_all(server.notifier.registry(), &args[1], check)?;
+        let message = message_of(server, sender, args, &matching);
+        reply.count(message.receivers);
+        server.publish(message);
+        Ok(())
+    })
+}
+
+/// The message of a `PUBLISH`.
+fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matching) -> Publication {
+    let words = (&args[1], &args[2]);
+    let mut message = server.notifier.registry().address(Kind::Channel, words, matching);
     // Another node sends its messages to each node itself.
-    if server.data.is_sharded() && cx.session.sender() != Sender::Node
-        || server.primary.feed.is_on()
-    {
+    if server.data.is_sharded() && sender != Sender::Node || server.primary.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
-    send(cx, message, reply)
+    message
+}
+
+/// Called before comparisons that are too long for a worker. Moves a script or a transaction to another
+/// thread. Returns the [check](ServerContext::client_check) to call between them.
+fn expect_comparisons(
+    cx: &mut ServerContext<'_, '_>,
+) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {
+    if cx.mode == Mode::Transaction {
+        cx.data().work().expect_much()?;
+    }
+    Ok(cx.client_check())
+}
+
+fn match_all(
+    registry: &Registry,
+    channel: &[u8],
+    check: impl Fn() -> CommandResult,
+) -> Result<Matching, CommandError> {
+    let mut matching = Matching::default();
+    while registry.match_further(channel, &mut matching).is_continue() {
+        check()?;
+    }
+    Ok(matching)
 }
 
 /// `SPUBLISH shardchannel message`
@@ -296,7 +343,8 @@ fn spublish(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut message = cx.server().notifier.registry().address(Kind::Shard, &args[1], &args[2]);
+    let registry = cx.server().notifier.registry();
+    let mut message = registry.address(Kind::Shard, (&args[1], &args[2]), &Matching::default());
     if cx.server().primary.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
@@ -339,7 +387,7 @@ fn shard_channels(
 }
 
 fn list(
-    cx: &ServerContext<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     kind: Kind,
     reply: &mut Reply<'_>,
@@ -347,10 +395,25 @@ fn list(
     if args.len() > 3 {
         return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
     }
-    let pattern = args.get(2).map(Pattern::new);
-    let names = cx.server().notifier.registry().names(kind, pattern.as_ref());
-    reply.bulks(&names);
-    Ok(())
+    let pattern = args.get(2).map(Pattern::of_client).transpose()?;
+    let names = cx.server().notifier.registry().names(kind);
+    let steps = |it: &Pattern| names.iter().map(|name| it.steps(name.len())).sum::<usize>();
+    let is_long = pattern.as_ref().is_some_and(|it| steps(it) > SHORT_STEPS);
+    let write = move |check: &dyn Fn() -> CommandResult, reply: &mut Reply<'_>| {
+        let mut shown = Vec::new();
+        for name in names {
+            check()?;
+            shown.extend(pattern.as_ref().is_none_or(|it| it.matches(&name)).then_some(name));
+        }
+        shown.sort_unstable();
+        reply.bulks(&shown);
+        Ok(())
+    };
+    if !is_long {
+        return write(&|| Ok(()), reply);
+    }
+    let check = expect_comparisons(cx)?;
+    cx.offload(reply, move |_, reply| write(&check, reply))
 }
 
 /// `PUBSUB NUMPAT`

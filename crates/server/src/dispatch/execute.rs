@@ -1,5 +1,7 @@
 //! The fourth stage: runs a request as a [unit](crate::run::unit), and decides whether its result stands.
 
+use std::time::Duration;
+
 use aryavarth_acl::spec::Special;
 use aryavarth_cluster::clock;
 use aryavarth_connections::net::Output;
@@ -18,7 +20,11 @@ use super::evaluate::{Halt, Wait};
 use super::lock::Place;
 use super::route::RoutedRequest;
 use crate::command::Registered;
-use crate::run::{After, Handler, ServerContext, Turn, corruption, timing};
+use crate::jobs::Class;
+use crate::run::{After, Handler, ServerContext, Turn, corruption, timing, transaction};
+
+/// Delay before a request runs again, if no event ends its wait.
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// A request that has run on its worker for the last time.
 pub(super) struct Ran {
@@ -30,8 +36,8 @@ pub(super) struct Ran {
     pub after: After,
     pub outcome: Outcome,
     pub kind: Option<Kind>,
-    /// Whether it is a transaction with a script.
-    pub has_script: bool,
+    /// For a transaction, the class of its job.
+    pub class: Option<Class>,
 }
 
 impl Turn<'_> {
@@ -50,8 +56,10 @@ impl Turn<'_> {
         let protocol = session.protocol();
         let sender = session.sender();
         let kind = timing::kind_of(session, spec);
-        let has_script = spec.special == Special::Exec
-            && session.transaction().is_some_and(|transaction| transaction.has_script());
+        let class = match spec.special {
+            Special::Exec => session.transaction().map(transaction::class_of),
+            _ => None,
+        };
         // A forwarded request may follow a write of the same client that is not committed here yet.
         let visibility = match place.is_writer || output.is_held() || sender != Sender::Client {
             true => Visibility::Uncommitted,
@@ -71,6 +79,12 @@ impl Turn<'_> {
         if let Err(CommandError::Again(needs)) = result {
             self.discard_run(session, output, start);
             return Err(provide(needs, session).into());
+        }
+        // The job would publish its message before the earlier writes and messages of the client.
+        if matches!(after, After::Job(_)) && spec.full_name == "publish" && output.has_unreleased()
+        {
+            self.discard_run(session, output, start);
+            return Err(Wait::Until(clock::monotonic() + RETRY_DELAY).into());
         }
         if is_cut && result.is_ok() {
             output.truncate(start);
@@ -100,7 +114,7 @@ impl Turn<'_> {
             output.truncate(start);
             self.write_error(output, protocol, &error);
         }
-        Ok(Ran { place, start, depends, after, outcome, kind, has_script })
+        Ok(Ran { place, start, depends, after, outcome, kind, class })
     }
 
     #[inline(always)]
@@ -181,6 +195,7 @@ fn provide(needs: Needs, session: &mut Session) -> Wait {
         Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
         Needs::RecordsLock => session.waiting_mut().require_records_lock(),
         Needs::NextTurn => {}
+        Needs::Catalog => return Wait::Until(clock::monotonic() + RETRY_DELAY),
     }
     Wait::Until(clock::monotonic())
 }

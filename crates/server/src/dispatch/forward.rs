@@ -14,6 +14,7 @@ use std::sync::Arc;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::Slots;
+use aryavarth_connections::stats::Kind;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot};
 use aryavarth_write_path::QueueId;
@@ -96,6 +97,10 @@ impl RoutedRequest<'_, '_> {
                 let ticket = self.session.watched().take_ticket();
                 self.turn.unwatch(self.session);
                 self.reply_later(forward_watched(server, shard, forwarded, ticket))
+            }
+            // The leader ends a long read once this node no longer waits for it.
+            _ if kind == Some(Kind::Read) => {
+                self.reply_unless_left(forward(server, shard, forwarded))
             }
             _ => self.reply_later(forward(server, shard, forwarded)),
         }

@@ -16,7 +16,7 @@ use super::fetch;
 use super::locked_keys::is_locked_out;
 use super::obstacle::Obstacle;
 use crate::command::Registered;
-use crate::run::Turn;
+use crate::run::{Turn, transaction};
 use crate::scripting::running::{Kind, busy};
 use crate::search::backpressure;
 
@@ -65,6 +65,12 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> Result<(), Halt> {
         let server = self.server;
+        if spec.special == Special::Exec
+            && session.transaction().is_some_and(transaction::only_administers)
+            && session.watched().is_empty()
+        {
+            return Ok(());
+        }
         if server.search.may_slow_writers()
             && let Some(until) =
                 backpressure::delays_until(&server.search, session, (spec, args), self.read_at)

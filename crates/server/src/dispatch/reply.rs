@@ -1,7 +1,7 @@
 //! The last stage: commits the unit, holds its reply until the log has its batch, and starts what the
 //! connection waits for.
 
-use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Kind, Outcome};
@@ -12,7 +12,22 @@ use super::confirm::still_leading;
 use super::evaluate::{Flow, Wait};
 use super::execute::Ran;
 use crate::command::Registered;
+use crate::jobs::{Class, Purpose};
 use crate::run::{After, Turn};
+
+/// The class of a command's job.
+fn class_of(spec: &Registered) -> Class {
+    // Monitoring must show the load that fills the other pools.
+    if spec.flags.contains(Flags::ADMIN) || spec.full_name == "info" {
+        Class::Administration
+    } else if spec.is_script() {
+        Class::Script
+    } else if spec.categories.contains(Categories::SEARCH) {
+        Class::Search
+    } else {
+        Class::Long
+    }
+}
 
 impl Turn<'_> {
     #[inline(always)]
@@ -71,7 +86,7 @@ impl Turn<'_> {
         session: &mut Session,
         spec: &'static Registered,
         args: Args<'_>,
-        Ran { place, after, outcome, kind, has_script, .. }: Ran,
+        Ran { place, after, outcome, kind, class, .. }: Ran,
     ) -> Flow {
         match after {
             After::Nothing => Flow::Next,
@@ -85,19 +100,12 @@ impl Turn<'_> {
             }
             After::Task => Flow::Blocked(Wait::Job),
             After::Job(job) => {
-                let server = self.server;
                 let unfinished = self.unfinished(session, spec, args, outcome, kind);
-                let job = match has_script || kind == Some(Kind::Write) {
-                    true => server.jobs.writer(job),
-                    false => still_leading(place.needed, job),
-                };
-                if spec.is_script() || has_script {
-                    server.jobs.run_script(server, self.worker, session, job, unfinished);
-                } else if spec.categories.contains(Categories::SEARCH) {
-                    server.jobs.run_search(server, self.worker, session, job, unfinished);
-                } else {
-                    server.jobs.run(self.worker, session, job, unfinished);
-                }
+                let may_write = class == Some(Class::Script) || kind == Some(Kind::Write);
+                let job = if may_write { job } else { still_leading(place.needed, job) };
+                let class = class.unwrap_or_else(|| class_of(spec));
+                let purpose = Purpose { command: spec, class, may_write };
+                self.server.jobs.run((self.worker, session), purpose, job, unfinished);
                 Flow::Blocked(Wait::Job)
             }
         }

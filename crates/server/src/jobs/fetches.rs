@@ -52,7 +52,7 @@ fn start_alone(
         server.data.fetch(misses);
         worker.send(Message::Fetched(vec![client]));
     };
-    server.jobs.fetch(server, Box::new(fetch));
+    server.jobs.fetch(Box::new(fetch));
 }
 
 fn start_shared(
@@ -67,5 +67,5 @@ fn start_shared(
         worker.send(Message::Fetched(done.map(|(client, _)| client).collect()));
         requests.into_iter().for_each(|request| start_alone(server, &worker, request));
     };
-    server.jobs.fetch(server, Box::new(fetch));
+    server.jobs.fetch(Box::new(fetch));
 }

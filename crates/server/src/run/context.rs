@@ -2,14 +2,16 @@
 //! server besides.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_connections::session::Session;
 use aryavarth_data::Context;
-use aryavarth_data::error::CommandResult;
+use aryavarth_data::error::{CommandResult, DISCONNECTED};
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
 use aryavarth_data::handles::context::{self, CallState, Deferred, Mode, Visibility};
+use aryavarth_data::handles::work::Thread;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::{QueueId, State};
 
@@ -99,6 +101,39 @@ impl<'c, 's> ServerContext<'c, 's> {
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut State {
         self.turn.access.queue(self.call.queue_id)
+    }
+
+    /// Runs a script or a transaction that long work moves off its worker.
+    #[inline]
+    pub(super) fn as_movable_unit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+        let outer = std::mem::replace(&mut self.turn.access.thread, Thread::WorkerInMovableUnit);
+        let outcome = work(self);
+        self.turn.access.thread = outer;
+        outcome
+    }
+
+    /// Whether the request is on its worker, and can be undone in order to wait.
+    pub(super) fn may_run_again_on_worker(&self) -> bool {
+        match self.turn.access.thread {
+            Thread::Worker => self.mode == Mode::Single,
+            Thread::WorkerInMovableUnit => true,
+            Thread::Own => false,
+        }
+    }
+
+    /// A check for the steps of [offloaded](Self::offload) work. It fails once the connection is closed,
+    /// unless the work must not stop halfway.
+    pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
+        let may_stop = !self.session.sender().is_trusted()
+            && (self.mode == Mode::Single || self.turn.access.thread == Thread::Own);
+        let flags = Arc::clone(self.session.client().flags());
+        move || {
+            if may_stop && flags.killed.load(Ordering::Relaxed) {
+                Err(DISCONNECTED)
+            } else {
+                Ok(())
+            }
+        }
     }
 
     /// Runs `job` on another thread while the connection waits. In a transaction, runs it at once.

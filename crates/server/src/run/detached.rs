@@ -20,6 +20,7 @@ use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::tally::Tally;
+use aryavarth_data::handles::work::Thread;
 use aryavarth_data::memory::Held;
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_topology::Database;
@@ -134,6 +135,7 @@ impl Detached {
         );
         turn.unit = Unit::on_own_thread(server.data.charge(self.session.sender()));
         turn.access.use_private_queue(&private);
+        turn.access.thread = Thread::Own;
         turn.access.tally = self.tally.get().for_next_run();
         turn.access.source = self.source;
         turn.access.snapshot = self.snapshot.clone();
@@ -155,14 +157,23 @@ impl Detached {
         (outcome, Finished { ahead: log.take(), batch, notes, effects, memory })
     }
 
-    /// Fails if the commands began on the leader, and another leader may have written their keys.
+    /// Whether the commands read a replica that does not lead. No lock of keys stops its writes.
+    pub fn reads_follower(&self) -> bool {
+        self.source == Source::Follower
+    }
+
+    /// Fails if the keys of the commands may be in another shard now, or if the commands began on the
+    /// leader and another leader may have written their keys.
     pub fn confirm(&self, cluster: Option<&Clustered>) -> CommandResult {
-        let (Source::Leader(term), Some(cluster)) = (self.source, cluster) else {
-            return Ok(());
+        let Some(cluster) = cluster else { return Ok(()) };
+        let has_role = match self.source {
+            Source::Single => return Ok(()),
+            Source::Follower => true,
+            Source::Leader(term) => {
+                cluster.shards.of(self.queue_id.shard()).lease().is_some_and(|it| it.term == term)
+            }
         };
-        let leads =
-            cluster.shards.of(self.queue_id.shard()).lease().is_some_and(|it| it.term == term);
-        if leads && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
+        if has_role && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
     }
 
     /// Proposes the writes of a unit, releases the lock of its `keys`, and waits for the log. Then releases

@@ -95,6 +95,9 @@ impl LongCommand {
         // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
         let has_ended = self.detached.snapshot.take().is_some_and(|it| it.has_ended());
         if has_ended || lock.is_none() && evaluated.1.has_writes() {
+            if self.detached.reads_follower() {
+                return Err(KEYS_CHANGED);
+            }
             reply.buffer().truncate(start);
             lock = Some(lock.map_or_else(|| self.lock(server), Ok)?);
             evaluated = self.evaluate(server, reply);
@@ -178,7 +181,9 @@ impl LongCommand {
         if cx.session.is_receiver() {
             observers::remember_reads(cx, args);
         }
+        cx.data().work().check_client()?;
         cx.call_long(args, reply)?;
+        cx.data().work().check_client()?;
         if reply.is_cut() {
             return Err(LONG_REPLY);
         }

@@ -21,16 +21,17 @@ use std::sync::Arc;
 use aryavarth_acl::spec::flags::Flags as CommandFlags;
 use aryavarth_data::error::{CommandError, CommandResult, Needs, OUT_OF_MEMORY};
 use aryavarth_data::handles::context::Mode;
+use aryavarth_data::handles::work::Thread;
 use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_settings::LiveConfig;
 
 use self::host::ScriptHost;
 use super::Resolver;
 use crate::run::ServerContext;
-use crate::scripting::functions::{self, Loaded};
+use crate::scripting::functions::Loaded;
 use crate::scripting::running::{Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
+use crate::server::Server;
 
 /// Arguments before the keys: the command, the script, the number of keys.
 const BEFORE_KEYS: usize = 3;
@@ -66,33 +67,25 @@ impl Program {
         }
     }
 
-    /// Loads the library of a function into the interpreter of this thread.
-    fn prepare(&self, config: &LiveConfig) -> CommandResult {
+    /// Loads the library of a function, so that its run need not. Not for workers.
+    fn prepare(&self, server: &Server) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
-        let load =
-            |interpreter: &mut Interpreter| functions::load_again(interpreter, &library.library);
-        // It was loaded before, so only a lack of memory or time can fail it.
-        with_interpreter(config, load)?.map_err(|why| CommandError::because(why).into_limit())
+        server.scripting.libraries.with(&server.config, library, Thread::Own, |_| ())
     }
 
     /// Runs it with the arguments of a request, of which the first `keys` are keys.
     fn run(
         &self,
-        config: &LiveConfig,
+        (server, thread): (&Server, Thread),
         (args, keys): (Args<'_>, usize),
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) -> Result<Result<(), RunError>, CommandError> {
         let words = args.from(BEFORE_KEYS).split_at(keys);
-        with_interpreter(config, |interpreter| {
+        let run = |interpreter: &mut Interpreter| {
             match self {
                 Program::Script(script) => interpreter.eval(script, words, host, reply)?,
                 Program::Function(library, _) => {
-                    // The interpreter may be a new one.
-                    functions::load_again(interpreter, &library.library).map_err(|text| {
-                        let text = format!("ERR {text}");
-                        RunError::Raised { text, is_counted: false }
-                    })?;
                     interpreter.call((&library.library, self.name()), words, host, reply)?;
                 }
             }
@@ -101,7 +94,13 @@ impl Program {
                 true => Err(RunError::OutOfMemory(CAUGHT_LIMIT.to_owned())),
                 false => Ok(()),
             }
-        })
+        };
+        match self {
+            Program::Script(_) => with_interpreter(&server.config, run),
+            Program::Function(library, _) => {
+                server.scripting.libraries.with(&server.config, library, thread, run)
+            }
+        }
     }
 
     /// Checks what the program declares.
@@ -168,7 +167,7 @@ impl Invocation<'_> {
         if self.mode == Mode::Single && cx.spec.may_write() {
             cx.data().limits().make_room_for(args.bytes());
         }
-        self.interpret(cx, None, reply)
+        cx.as_movable_unit(|cx| self.interpret(cx, None, reply))
     }
 
     /// Runs the program so that `SCRIPT KILL` and `FUNCTION STATS` find it.
@@ -187,13 +186,12 @@ impl Invocation<'_> {
         running: Option<&Running>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let config = &cx.server().config;
-        self.program.prepare(config)?;
+        let place = (&**cx.server(), cx.turn.access.thread);
         cx.data().see_uncommitted();
         cx.atomically(reply, |cx, reply| {
             let database = cx.session.database();
             let mut host = ScriptHost::new(cx, self, running);
-            let outcome = self.program.run(config, (self.args, self.keys), &mut host, reply)?;
+            let outcome = self.program.run(place, (self.args, self.keys), &mut host, reply)?;
             let result = host.finish(outcome);
             // `SELECT` changes the database of the script only.
             cx.session.select(database);

@@ -21,6 +21,7 @@ use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
+use aryavarth_data::handles::work::Thread;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
@@ -28,6 +29,7 @@ use aryavarth_write_path::{State, WatchFlag, planted};
 
 use super::unit::Allowance;
 use super::{Resolver, denial};
+use crate::jobs::Class;
 use crate::proxy::replicated::Replicated;
 use crate::run::{ServerContext, Turn};
 
@@ -39,6 +41,20 @@ const DISCARDED: CommandError =
 
 /// Maximum number of keys that `WATCH` passes before other connections are served.
 const WATCHED_AT_ONCE: usize = 8192;
+
+/// Number of commands up to which a transaction reads no clock: each moves it if it takes long.
+const UNTIMED_COMMANDS: usize = 256;
+/// The categories of commands that may read many elements.
+const COLLECTIONS: [Categories; 6] = [
+    Categories::HASH,
+    Categories::LIST,
+    Categories::SET,
+    Categories::SORTEDSET,
+    Categories::STREAM,
+    Categories::GEO,
+];
+/// Length of a channel that patterns are quickly compared with, in bytes.
+const SHORT_CHANNEL: usize = 256;
 
 /// Watches keys, and replies once all are watched. With many keys, the command runs again after other
 /// connections were served, and continues.
@@ -99,6 +115,7 @@ pub(crate) fn run(
         && (keeps_missing
             || is_long(&transaction)
             || uses_indexes(&transaction)
+            || may_take_long_once(&transaction) && !cx.session.sender().is_trusted()
             || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
@@ -109,7 +126,9 @@ pub(crate) fn run(
     }
     let (watched, flag) = (cx.session.watched(), cx.session.watch_flag());
     let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
-    let may_run_again = transaction.has_script() || cx.turn.access.attempt.is_running();
+    let may_run_again = transaction.has_script()
+        || cx.turn.access.attempt.is_running()
+        || transaction.commands().all(|(spec, _)| can_run_again(spec));
     if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
     }
@@ -145,8 +164,7 @@ fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandRes
     }
 }
 
-/// Runs a transaction that may miss a record, or whose scripts may take long. Its keys stay watched
-/// until its last run.
+/// Runs a transaction that may miss a record or take long. Its keys stay watched until its last run.
 fn try_on_worker(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
@@ -157,7 +175,7 @@ fn try_on_worker(
         return long::start(cx, transaction, resolver, reply);
     }
     let result = check_log(cx.queue(), &transaction)
-        .and_then(|()| run_all(cx, &transaction, resolver, reply));
+        .and_then(|()| cx.as_movable_unit(|cx| run_all(cx, &transaction, resolver, reply)));
     match result {
         Err(CommandError::Again(Needs::OtherThread)) => {
             return long::start(cx, transaction, resolver, reply);
@@ -173,6 +191,44 @@ fn can_run_again(spec: &Spec) -> bool {
     let has_other_effects =
         spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
     spec.is_script() || spec.special == Special::Select || !has_other_effects
+}
+
+/// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
+fn may_take_long_once(transaction: &Transaction) -> bool {
+    let may_take_long = |(spec, args): (&Spec, Args<'_>)| match spec.full_name {
+        "keys" | "scan" | "lcs" | "sort" | "sort_ro" => true,
+        "publish" => args[1].len() > SHORT_CHANNEL,
+        "pubsub|channels" | "pubsub|shardchannels" => args.len() > 2,
+        name if name.starts_with("function|") => true,
+        _ if spec.categories.contains(Categories::JSON) => true,
+        _ => {
+            let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
+            is_of_collection && !spec.flags.contains(Flags::FAST)
+        }
+    };
+    !transaction.commands().all(|(spec, _)| can_run_again(spec))
+        && transaction.commands().any(may_take_long)
+}
+
+/// The class of a transaction's job.
+pub(crate) fn class_of(transaction: &Transaction) -> Class {
+    if transaction.has_script() {
+        Class::Script
+    } else if transaction.has(Flags::ADMIN) {
+        Class::Administration
+    } else {
+        Class::Long
+    }
+}
+
+/// Whether a transaction only manages users, settings and connections. It waits for no lock of keys.
+pub(crate) fn only_administers(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| {
+        let name = spec.full_name;
+        name.starts_with("acl|")
+            || name.starts_with("config|")
+            || ["client|kill", "ping"].contains(&name)
+    }) && transaction.has(Flags::ADMIN)
 }
 
 /// Whether a transaction can run again after it has missed a record.
@@ -229,13 +285,20 @@ fn run_each(
     {
         return Err(NO_MEMORY);
     }
-    let mut allowance = transaction.has_script().then_some(Allowance::TRANSACTION);
+    let is_timed = transaction.has_script()
+        || cx.turn.access.thread == Thread::WorkerInMovableUnit
+            && transaction.commands().len() > UNTIMED_COMMANDS;
+    let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
+    // Changes of the server cannot be undone, so a kill must not come between them.
+    let may_stop = cx.turn.access.thread == Thread::Own && !transaction.has(Flags::ADMIN);
     let first = reply.buffer().len();
     let mut may_have_changed_users = false;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if let Some(allowance) = &mut allowance {
             cx.check_limits(allowance)?;
+        } else if may_stop {
+            cx.data().work().check_client()?;
         }
         // All writes are done, and the replies to reads would be dropped.
         if spec.flags.contains(Flags::READONLY) && cx.data().overflows(reply, first) {

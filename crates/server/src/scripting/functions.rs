@@ -1,6 +1,6 @@
-//! The libraries of functions. Each thread loads a library when it first needs it.
+//! The libraries of functions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use super::with_interpreter;
 
 /// Maximum size of a block of memory that a library allocates while it is loaded, in bytes.
 const LONGEST_BLOCK: usize = 16 << 20;
+/// The CPU time that a library may need for its loading, if workers are to load it.
+const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
 
 /// Where a library comes from.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +49,8 @@ impl Origin {
 pub(crate) struct Loaded {
     pub library: Library,
     pub functions: Vec<FunctionInfo>,
+    /// Whether its loading takes too long for a worker.
+    pub is_slow: bool,
 }
 
 /// All libraries, by name.
@@ -113,6 +117,16 @@ impl Libraries {
         Ok(())
     }
 
+    /// The libraries by their code.
+    pub fn by_code(&self) -> HashMap<&[u8], &Arc<Loaded>> {
+        self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
+    }
+
+    /// Adds a library of a stored catalog that was loaded for an earlier one.
+    pub fn reuse(&mut self, loaded: &Arc<Loaded>) {
+        self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
+    }
+
     /// Removes a library. Returns whether there was one.
     pub fn remove(&mut self, name: &str) -> bool {
         self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
@@ -135,27 +149,20 @@ impl Libraries {
 }
 
 fn load(config: &LiveConfig, library: Library, origin: Origin) -> Result<Loaded, CommandError> {
-    let functions =
-        with_interpreter(config, |interpreter| load_into(interpreter, &library, origin))?;
-    Ok(Loaded { functions: functions.map_err(CommandError::because)?, library })
-}
-
-fn load_into(
-    interpreter: &mut Interpreter,
-    library: &Library,
-    origin: Origin,
-) -> Result<Vec<FunctionInfo>, String> {
-    interpreter.load(library, &mut LoadingHost::new(origin))
+    with_interpreter(config, |interpreter| {
+        let mut host = LoadingHost::new(origin);
+        let functions = interpreter.load(&library, &mut host).map_err(CommandError::because)?;
+        Ok(Loaded { functions, library, is_slow: host.has_used(LOADING_TIME_ON_WORKER) })
+    })?
 }
 
 /// Loads a library that another thread has loaded, unless this interpreter has it. The time limit
 /// of the function does not apply to that.
-pub(crate) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
+pub(super) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
     if interpreter.has(library) {
-        Ok(())
-    } else {
-        load_into(interpreter, library, Origin::Stored).map(drop)
+        return Ok(());
     }
+    interpreter.load(library, &mut LoadingHost::new(Origin::Stored)).map(drop)
 }
 
 /// While a library is loaded, it can run no commands.
@@ -176,6 +183,12 @@ impl LoadingHost {
             random: Random::default(),
         }
     }
+
+    fn has_used(&self, cpu_time: Duration) -> bool {
+        // The monotonic clock is cheaper to read.
+        clock::monotonic().saturating_sub(self.since) >= cpu_time
+            && thread_cpu_time().saturating_sub(self.cpu_time_before) >= cpu_time
+    }
 }
 
 impl Host for LoadingHost {
@@ -192,10 +205,7 @@ impl Host for LoadingHost {
     }
 
     fn check(&mut self) -> Verdict {
-        // The monotonic clock is cheaper to read.
-        let has_time = clock::monotonic().saturating_sub(self.since) < self.limit
-            || thread_cpu_time().saturating_sub(self.cpu_time_before) < self.limit;
-        if has_time { Verdict::Continue } else { Verdict::Stop }
+        if self.has_used(self.limit) { Verdict::Stop } else { Verdict::Continue }
     }
 
     fn check_time(&mut self) -> Verdict {

@@ -5,10 +5,12 @@
 //! |---|---|
 //! | `running` | the scripts that run for long, for `SCRIPT KILL` and `FUNCTION STATS` |
 //! | `functions` | the libraries of functions |
+//! | `interpreters` | the interpreters that have loaded these libraries |
 //! | `cache` | the scripts that clients can run by their hash |
 
 pub(crate) mod cache;
 pub(crate) mod functions;
+mod interpreters;
 pub(crate) mod running;
 
 use std::cell::RefCell;
@@ -21,6 +23,7 @@ use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
 use self::cache::{Reason, ScriptCache};
+use self::interpreters::LibraryInterpreters;
 use self::running::RunningScripts;
 
 /// Stack size of threads that run scripts: JSON may be nested 1000 levels deep.
@@ -40,6 +43,7 @@ thread_local! {
 pub struct Scripting {
     scripts: RwLock<ScriptCache>,
     pub(crate) running: RunningScripts,
+    pub(crate) libraries: LibraryInterpreters,
     /// The numbers of `math.random`.
     pub(crate) random: Random,
 }
@@ -107,6 +111,11 @@ const FULL: CommandError = CommandError::limit(
     "ERR The scripts of SCRIPT LOAD take a quarter of script-memory-limit; SCRIPT FLUSH removes them",
 );
 
+fn new_interpreter(config: &LiveConfig) -> Result<Box<Interpreter>, CommandError> {
+    let memory = config.hot().script_memory_limit();
+    Interpreter::new(memory).map(Box::new).map_err(CommandError::because)
+}
+
 /// Calls `work` with the interpreter of this thread.
 ///
 /// # Errors
@@ -115,11 +124,10 @@ pub(crate) fn with_interpreter<R>(
     config: &LiveConfig,
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
-    let memory = config.hot().script_memory_limit();
     INTERPRETER.with_borrow_mut(|interpreter| {
         let mut current = match interpreter.take() {
             Some(interpreter) => interpreter,
-            None => Box::new(Interpreter::new(memory).map_err(CommandError::because)?),
+            None => new_interpreter(config)?,
         };
         let result = contain("Lua", || work(&mut current))?;
         // A new one is cheaper than one without free memory.

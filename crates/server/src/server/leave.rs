@@ -1,5 +1,5 @@
-//! Removes what a session leaves behind: watched keys, subscriptions, queued commands. If a client has
-//! a lot of it, this happens in the background, as the worker has other clients to serve.
+//! Removes what a session leaves behind: watched keys, subscriptions, queued commands and jobs. If a client
+//! has a lot of it, this happens in the background, as the worker has other clients to serve.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ const WHILE_LOCKED: usize = 100;
 impl Server {
     /// Called when a connection is closed.
     pub(crate) fn leave(&self, session: &mut Session) {
+        self.jobs.cancel(session.client().id());
         session.end_loan();
         self.unwatch(session.take_watched());
         if let Some(transaction) = session.end_transaction() {

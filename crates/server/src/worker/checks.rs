@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::connection::BlockedOn;
 use super::connections::{Connections, note_output_limit};
+use super::revoked::has_lost_job;
 
 /// Time for clients to read their last replies at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -45,10 +46,18 @@ impl Connections {
             // The awaited event may never come, as with `WAIT`. A client that sends everything
             // before it reads gets this time.
             let grace = if connection.blocked_on == BlockedOn::Job { JOB_GONE } else { GONE };
-            let gone = connection.peer_closed
+            let job = (connection.blocked_on == BlockedOn::Job)
+                .then(|| self.server.jobs.purpose_of(connection.client().id()))
+                .flatten();
+            let has_left = connection.peer_closed
                 && connection.blocked_on != BlockedOn::Nothing
                 && connection.blocked_on != BlockedOn::Output
-                && connection.client().idle() >= grace;
+                && connection.client().idle() >= grace
+                || job.is_some() && connection.socket.is_abandoned();
+            // A write does not need its client. The connection stays, so that it can be killed.
+            let gone = has_left && !job.is_some_and(|job| job.may_write);
+            let revoked =
+                job.is_some_and(|job| has_lost_job(&self.server.acl, &connection.session, job));
             let killed = connection.client().flags().killed.load(Ordering::Relaxed);
             let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much
@@ -61,6 +70,7 @@ impl Connections {
             let reasons = [
                 (takes_too_much.is_some(), "output buffer limit"),
                 (killed, "killed"),
+                (revoked, "login or permission revoked"),
                 (stuck, "server is stopping"),
                 (gone || (left && is_idle), "closed by the client"),
                 // In a tunnel, the client logs in at the leader, which has the same check.

@@ -11,6 +11,7 @@ use aryavarth_cluster::clock;
 use aryavarth_connections::clients::message::Content;
 use aryavarth_connections::clients::{Clients, Delivery, Kind};
 use aryavarth_connections::net::Output;
+use aryavarth_connections::notify::Addressing;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
@@ -33,8 +34,8 @@ pub(super) struct Deliveries {
     pub queue: VecDeque<Delivery>,
     /// Number of recipients that have the first of them already.
     recipients: usize,
-    /// Number of messages of the first [`Content::Unaddressed`] that were addressed.
-    addressed: usize,
+    /// The progress with the first [`Content::Unaddressed`].
+    addressing: Addressing,
 }
 
 impl Deliveries {
@@ -47,8 +48,9 @@ impl Deliveries {
         while let Some(delivery) = self.queue.pop_front() {
             if let Content::Unaddressed(messages) = &delivery.content {
                 let notifier = &connections.server.notifier;
-                if let Some(next) = notifier.address(messages, self.addressed, connections.number) {
-                    self.addressed += 1;
+                if let Some(next) =
+                    notifier.address(messages, &mut self.addressing, connections.number)
+                {
                     self.queue.push_front(delivery);
                     next.into_iter().rev().for_each(|delivery| self.queue.push_front(delivery));
                     if clock::monotonic().saturating_sub(begun) >= STEP {
@@ -56,7 +58,7 @@ impl Deliveries {
                     }
                     continue;
                 }
-                self.addressed = 0;
+                self.addressing = Addressing::default();
             }
             let at_once = if delivery.content.length() > SENT_EARLY { 1 } else { AT_ONCE };
             for portion in delivery.to[self.recipients..].chunks(at_once) {

@@ -1,5 +1,6 @@
-//! Closes the connections whose login a change of cluster-wide users has revoked.
+//! Closes the connections whose login or permission a change of users has revoked.
 
+use aryavarth_acl::AclStore;
 use aryavarth_connections::session::Session;
 use aryavarth_data::Sender;
 
@@ -7,6 +8,7 @@ use super::connection::BlockedOn;
 use super::connections::Connections;
 use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
 use crate::command::registry;
+use crate::jobs::{Class, Purpose};
 
 impl Connections {
     pub(super) fn close_revoked(&mut self) {
@@ -33,6 +35,15 @@ impl Connections {
             }
         }
     }
+}
+
+/// Whether the user is deleted, or may no longer run the command whose job the client waits for.
+pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> bool {
+    // The session keeps the rules with which the job was admitted.
+    let mut login = session.login().clone();
+    job.class != Class::Administration
+        && !session.sender().is_trusted()
+        && login.user(acl).is_none_or(|user| !user.permits_command(job.command))
 }
 
 /// Whether the client receives a stream, such as `MONITOR`, and has lost the permission for it.

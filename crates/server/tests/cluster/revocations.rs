@@ -105,6 +105,37 @@ fn a_revocation_ends_each_kind_of_connection_on_each_node() {
 }
 
 #[test]
+fn a_revocation_passes_the_long_work_of_its_user_and_ends_it() {
+    let cluster = TestCluster::plan(3, None).with(&["--replicated", "--io-threads", "1"]).begun();
+    let [leader, follower, _] = roles(&cluster);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let letters: String = (0..180_000).map(|_| rng.char('a'..='b')).collect();
+    let items: Vec<String> = (0..11_000).map(|item| item.to_string()).collect();
+    change(&cluster, leader, &format!("JSON.SET doc $ [\"{letters}\"]"));
+    change(&cluster, leader, &format!("SADD set {}", items.join(" ")));
+    assert_eq!(change(&cluster, leader, CREATE), "OK");
+
+    // A follower, too, reads a large collection on another thread.
+    let mut reader = pinned(&cluster, follower, "bob pw");
+    eventually("the follower has the set", || ask(&mut reader, "SCARD set") == "11000");
+    assert_eq!(ask(&mut reader, "SMEMBERS set").split(' ').count(), items.len());
+
+    // Each read would take many seconds.
+    let read = "AUTH bob pw\r\nREADONLY\r\nJSON.GET doc \"$[?(@ =~ 'a[ab]{9000}c')]\"\r\n";
+    let at = |node| open(cluster.address(node), read, "+OK\r\n+OK\r\n").0;
+    let streams: Vec<TcpStream> = [leader; 30].into_iter().chain([follower; 4]).map(at).collect();
+    change(&cluster, follower, "ACL DELUSER bob");
+    for mut stream in streams {
+        let mut first = [0];
+        assert!(stream.read(&mut first).is_err() || first != *b"$", "a read has its result");
+    }
+    // The threads of the user are free again.
+    assert_eq!(change(&cluster, leader, CREATE), "OK");
+    let mut reader = pinned(&cluster, leader, "bob pw");
+    eventually("the set is read", || ask(&mut reader, "SMEMBERS set").starts_with('['));
+}
+
+#[test]
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
     let cluster = TestCluster::plan(3, None)

@@ -124,14 +124,17 @@ fn script_threads(process: u32) -> Vec<std::path::PathBuf> {
 /// The server is a process of its own, because other tests of this process run long scripts.
 #[cfg(target_os = "linux")]
 #[test]
-fn each_long_script_starts_a_thread_up_to_four() {
+fn each_concurrent_long_script_of_a_user_starts_a_thread_up_to_four() {
     let server = TestServer::new().with_port().start();
     let threads = || script_threads(server.process_id()).len();
     let mut client = super::service::connect(server.port());
     ask(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
     assert_eq!(threads(), 0);
+    let mut clients = Vec::new();
     for expected in [1, 2, 3, 4, 4] {
-        ask(&mut client, LONG_SCRIPT, ":1\r\n");
+        let mut client = server.client();
+        client.send(&["EVAL_RO", "while true do end", "0"]).unwrap();
+        clients.push(client);
         eventually("the thread has started", || threads() == expected);
     }
 }

@@ -10,6 +10,7 @@ mod eviction;
 mod file_names;
 mod followed;
 mod key_permissions;
+mod long_work;
 mod maxmemory;
 mod old_data;
 mod put_back;

@@ -196,6 +196,53 @@ fn each_index_has_its_own_cursors() {
     run(client, &format!("FT.CURSOR READ j {cursor}"));
 }
 
+/// Opens a cursor for all documents of the index `i`. Returns its id.
+fn open_cursor(client: &mut Connection) -> Option<i64> {
+    match ask(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
+        Reply::Array(page) => match page[1] {
+            Reply::Integer(id) => Some(id),
+            _ => panic!("{page:?}"),
+        },
+        refusal => {
+            assert_error(&refusal, "open cursors may take half");
+            None
+        }
+    }
+}
+
+#[test]
+fn cursors_belong_to_their_user_and_take_no_room_of_others() {
+    let server = TestServer::new().set("maxmemory-clients", "16mb").start();
+    let (ann, bob) = (&mut server.client(), &mut server.client());
+    run(ann, "FT.CREATE i SCHEMA n TAG");
+    let value = "x".repeat(50_000);
+    (0..20).for_each(|key| run(ann, &format!("HSET {key} n 1 other {value}")));
+    run(ann, &format!("SET large {}", "x".repeat(5 << 20)));
+    run(ann, "ACL SETUSER bob on nopass ~* +@all");
+    run(bob, "AUTH bob any");
+    let abandoned: Vec<i64> = std::iter::from_fn(|| open_cursor(bob)).collect();
+    assert_eq!(abandoned.len(), 8);
+    assert!(matches!(ask(ann, "GET large"), Reply::Bulk(_)));
+    assert_error(&ask(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
+
+    // The oldest cursor of the user with the most memory makes room.
+    let own = open_cursor(ann).unwrap();
+    assert_error(&ask(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
+    run(bob, &format!("FT.CURSOR READ i {}", abandoned[1]));
+
+    let mut await_cursors = |line: &str, count: usize| {
+        run(ann, line);
+        let expected = format!("search_cursors:{count}");
+        eventually(line, || {
+            let Reply::Bulk(info) = ask(ann, "INFO search") else { panic!("no text") };
+            String::from_utf8(info).unwrap().lines().any(|it| it == expected)
+        });
+    };
+    await_cursors("ACL DELUSER bob", 1);
+    await_cursors(&format!("FT.CURSOR READ i {own}"), 1);
+    await_cursors("FT.DROPINDEX i", 0);
+}
+
 #[test]
 fn indexing_does_not_copy_huge_fields() {
     let server = TestServer::new().start();

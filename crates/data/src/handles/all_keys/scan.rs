@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use crate::Data;
 use aryavarth::{Error, ScanPosition};
 use aryavarth_resp::{CountedItems, Reply};
-use aryavarth_values::glob::{self, Pattern, Prefix};
+use aryavarth_values::glob::{self, Pattern, Prefix, TooComplex};
 use aryavarth_values::integer;
 use aryavarth_values::types::ValueType;
 
@@ -42,12 +42,12 @@ pub fn show_matching(
         }
         return Ok(());
     }
+    let matches = Matches::new(Some(pattern))?;
+    expect_keys(cx, &matches, cx.keyspace().estimated_len())?;
     let view = View::of(cx);
-    let pattern = pattern.to_vec();
     let asker = Asker::of(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        let matches = Matches::new(Some(&pattern));
         let now = data.store.now();
         let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
         let mut found = CountedItems::new(reply);
@@ -72,6 +72,15 @@ pub fn show_matching(
         found.write_array(reply);
         Ok(())
     })
+}
+
+/// Moves a script or a transaction off its worker, if it would compare too many keys there.
+fn expect_keys(cx: &mut Context<'_, '_>, matches: &Matches, count: u64) -> CommandResult {
+    match cx.mode {
+        Mode::Single => Ok(()),
+        Mode::Transaction if matches.is_slow() => cx.work().expect_much(),
+        Mode::Transaction => cx.work().expect_elements(count),
+    }
 }
 
 /// The keys that one call of `SCAN` asks for.
@@ -118,15 +127,19 @@ pub fn show_page(
     asked: Scan,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    let (matches, stored) =
+        (Matches::new(asked.pattern.as_deref())?, cx.keyspace().estimated_len());
+    let count = stored.min(asked.count as u64);
+    expect_keys(cx, &matches, count)?;
     let (view, asker) = (View::of(cx), Asker::of(cx));
-    let is_short = asked.count <= AT_ONCE && asker.keyspace.estimated_len() <= LARGE_STORE;
+    let is_short = asked.count <= AT_ONCE && stored <= LARGE_STORE && !matches.is_slow();
     if is_short && !view.has_to_wait() {
-        let page = || go_over((cx.data(), &asker), &view, &scope, &asked, reply);
+        let page = || go_over((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
         return Ok(cx.access.attempt.waiting().during(page)?);
     }
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        Ok(go_over((data, &asker), &view, &scope, &asked, reply)?)
+        Ok(go_over((data, &asker), &view, &scope, (&asked, &matches), reply)?)
     })
 }
 
@@ -135,10 +148,9 @@ fn go_over(
     (data, asker): (&Data, &Asker),
     view: &View,
     scope: &Scope,
-    asked: &Scan,
+    (asked, matches): (&Scan, &Matches),
     reply: &mut Reply<'_>,
 ) -> aryavarth::Result<()> {
-    let matches = Matches::new(asked.pattern.as_deref());
     let accept =
         |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
     let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
@@ -174,12 +186,20 @@ fn go_over(
 }
 
 /// A pattern that keys are compared with; `None` accepts all.
+#[derive(Clone, Default)]
 pub struct Matches(Option<Pattern>);
 
 impl Matches {
-    pub fn new(pattern: Option<&[u8]>) -> Matches {
+    /// # Errors
+    /// If the pattern is too complex.
+    pub fn new(pattern: Option<&[u8]>) -> Result<Matches, TooComplex> {
         let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
-        Matches(pattern.map(Pattern::new))
+        pattern.map(Pattern::of_client).transpose().map(Matches)
+    }
+
+    /// Whether comparisons with long names take too long for a worker.
+    pub fn is_slow(&self) -> bool {
+        self.0.as_ref().is_some_and(Pattern::is_slow)
     }
 
     pub fn accept(&self, key: &[u8]) -> bool {

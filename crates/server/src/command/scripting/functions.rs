@@ -197,7 +197,9 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
     let library = Library::new(&code).map_err(CommandError::because)?;
     let (name, origin) = (library.name().to_owned(), Origin::of(cx.session.sender()));
+    let check_client = cx.client_check();
     let add = move |server: &Server, catalog: &mut Catalog| {
+        check_client()?;
         check_not_closing(&server.data)?;
         let entry = rdb::entry_of_library(code.clone());
         let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
@@ -253,7 +255,7 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             number += 1;
             let missing = CommandError::text("ERR library name argument was not given");
             let name = args.get(number).ok_or(missing)?;
-            pattern = Some(glob::Pattern::new(&name.to_ascii_lowercase()));
+            pattern = Some(glob::Pattern::of_client(&name.to_ascii_lowercase())?);
         } else {
             let unknown = String::from_utf8_lossy(&args[number]);
             return Err(CommandError::because(format!("Unknown argument {unknown}")));
@@ -314,6 +316,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let origin = Origin::of(cx.session.sender());
     let is_whole = cx.session.sender().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
+    let check_client = cx.client_check();
     let add = move |server: &Server, catalog: &mut Catalog| {
         let entries = contain("payload of FUNCTION RESTORE", || match is_whole {
             true => catalog::decode(&payload),
@@ -334,6 +337,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
                     return Err(CommandError::because(format!("Library {name} already exists")));
                 }
             }
+            check_client()?;
             check_not_closing(&server.data)?;
             catalog.add(&server.config, &entry, if_exists, origin)?;
         }

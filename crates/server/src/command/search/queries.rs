@@ -60,6 +60,7 @@ const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command 
 /// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`
 fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    let owner = cx.session.login().clone();
     ask(cx, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
         let request = search.parse(words, server)?;
@@ -74,7 +75,7 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
             }
             (Kind::Aggregate(_), Some(options)) => {
                 let cursor = (search.definition.scope(), options);
-                server.search.cursors.open(cursor, found, server.data.memory(), reply)?;
+                server.search.cursors.open(&server.data, cursor, owner, found, reply)?;
             }
         }
         Ok(())
@@ -85,8 +86,9 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
+    let (name, reader) = ((index.scope(), id), cx.session.login().clone());
     if args.is(1, "DEL") && args.len() == 4 {
-        return cx.offload_ok(reply, move |server| server.search.cursors.remove(index.scope(), id));
+        return cx.offload_ok(reply, move |server| server.search.cursors.remove(name, &reader));
     }
     let count = match args.len() {
         4 if args.is(1, "READ") => None,
@@ -96,9 +98,7 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         }
         _ => return Err(CommandError::Syntax),
     };
-    cx.offload(reply, move |server, reply| {
-        server.search.cursors.read(index.scope(), id, count, reply)
-    })
+    cx.offload(reply, move |server, reply| server.search.cursors.read(name, &reader, count, reply))
 }
 
 /// `FT.INFO index`

@@ -6,6 +6,8 @@
 //!
 //! On a replicated server, `SET` changes the cluster-wide settings.
 
+use std::collections::BTreeSet;
+
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
 use aryavarth_data::error::{CommandError, CommandResult};
@@ -72,8 +74,14 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `CONFIG GET parameter [parameter …]`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let patterns: Vec<&[u8]> = args.iter().skip(2).collect();
-    let found = cx.server().config.get(&patterns, glob::matches);
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    for word in args.iter().skip(2) {
+        // A pattern is parsed once, not once for each name.
+        let pattern = glob::Pattern::of_client(&word.to_ascii_lowercase())?;
+        let asked = if word.iter().any(|byte| b"*?[".contains(byte)) { b"*" } else { word };
+        let named = cx.server().config.get(&[asked], |_, name| pattern.matches(name));
+        found.extend(named.into_iter().filter(|(name, _)| seen.insert(name.to_ascii_lowercase())));
+    }
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());

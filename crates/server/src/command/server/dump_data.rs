@@ -68,7 +68,7 @@ fn dump_data(
         2 if args.is(1, "NEXT") => next(cx, reply),
         2 if args.is(1, "HOLD") => begin(cx, None, Basis::Snapshot, reply),
         3 if args.is(1, "HOLD") && args.is(2, "COPY") => begin(cx, None, Basis::Copy, reply),
-        // Not as a job: all their threads may wait for the held queues.
+        // Not as a job: the threads of its pool may all wait for the held queues.
         2 if args.is(1, "RELEASE") => {
             cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
             reply.ok();

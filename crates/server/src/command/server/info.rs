@@ -137,7 +137,8 @@ fn modules(page: &mut Page, _: &Server) {
 }
 
 fn search(page: &mut Page, server: &Server) {
-    let catalog = server.catalog.current(&server.data).unwrap_or_default();
+    let loaded = server.loaded_catalog().ok().flatten();
+    let catalog = loaded.unwrap_or_else(|| server.catalog.last_known());
     page.heading("Search");
     page.line("search_number_of_indexes", catalog.indexes.len());
     page.line("search_used_memory_indexes", server.search.memory());

@@ -179,7 +179,7 @@ fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
                 let category = Categories::named(value);
                 matching(&|spec| category.is_some_and(|c| spec.categories.contains(c)))
             } else if args.is(3, "PATTERN") {
-                let pattern = glob::Pattern::new(&value.to_ascii_lowercase());
+                let pattern = glob::Pattern::of_client(&value.to_ascii_lowercase())?;
                 matching(&|spec| pattern.matches(spec.full_name.as_bytes()))
             } else if args.is(3, "MODULE") {
                 Vec::new()

@@ -45,7 +45,7 @@ pub(super) fn start(
 
 impl Long {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        self.program.prepare(&server.config)?;
+        self.program.prepare(server)?;
         let queue_id = self.detached.queue_id;
         let lock = WriteLock::take(&server.data, QueueIds::only(queue_id), Locked::All)
             .map_err(|_| SCRIPT_NOT_RUN)?;

@@ -9,13 +9,13 @@
 //!
 //! A transaction that changes definitions of indexes first locks the catalog, and edits a copy of it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_connections::session::Transaction;
 use aryavarth_connections::session::loan::Loan;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
+use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_data::Sender;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::context::Mode;
@@ -39,7 +39,20 @@ struct LongTransaction {
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
-    loan: Loan,
+    /// `None` once it is ended.
+    loan: Option<Loan>,
+    server: Weak<Server>,
+}
+
+/// A transaction that is cancelled in its queue never runs.
+impl Drop for LongTransaction {
+    fn drop(&mut self) {
+        let Some(server) = self.server.upgrade() else { return };
+        server.unwatch(std::mem::take(&mut self.watched));
+        if let Some(mut session) = self.loan.take().and_then(Loan::end) {
+            server.leave(&mut session);
+        }
+    }
 }
 
 /// Whether a transaction runs on another thread because of its many arguments.
@@ -65,8 +78,8 @@ pub(super) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (detached, watched) = (Detached::of(cx), cx.session.take_watched());
-    let long =
-        LongTransaction { detached, transaction, resolver, watched, loan: cx.session.lend() };
+    let (loan, server) = (Some(cx.session.lend()), Arc::downgrade(cx.server()));
+    let long = LongTransaction { detached, transaction, resolver, watched, loan, server };
     // The other thread waits for earlier writes.
     cx.call.depends = None;
     cx.offload(reply, move |server, reply| long.run(server, reply))
@@ -74,14 +87,27 @@ pub(super) fn start(
 
 impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        super::save_session(&mut self.loan.session(), &self.transaction);
-        let done = self.perform(server, reply);
-        super::end_savepoint(&server.notifier, &mut self.loan.session(), &done);
-        server.unwatch(self.watched);
-        if let Some(mut session) = self.loan.end() {
-            server.leave(&mut session);
-        }
+        let session = &mut self.loan.as_ref().expect("only the drop ends the loan").session();
+        super::save_session(session, &self.transaction);
+        let done = match super::only_administers(&self.transaction) && self.watched.0.is_empty() {
+            true => self.administer(server, session, reply),
+            false => self.perform(server, session, reply),
+        };
+        super::end_savepoint(&server.notifier, session, &done);
         done
+    }
+
+    /// Runs commands that use no keys. A lock would let the script of a user delay them.
+    fn administer(
+        &self,
+        server: &Arc<Server>,
+        session: &mut Session,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
+            super::run_all(cx, &self.transaction, self.resolver, reply)
+        });
+        result.map(|()| finished.commit_without_keys(server))
     }
 
     /// The keys of the commands, and the watched ones.
@@ -106,7 +132,12 @@ impl LongTransaction {
     }
 
     /// Takes the locks, runs the commands, and commits them.
-    fn perform(&self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+    fn perform(
+        &self,
+        server: &Arc<Server>,
+        session: &mut Session,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
         let catalog = self.changes_catalog().then(|| server.catalog.lock(&server.data));
         let catalog = catalog.transpose().map_err(|error| aborted(&error.to_string()))?;
         let queue_ids = QueueIds::only(self.detached.queue_id);
@@ -117,7 +148,6 @@ impl LongTransaction {
             return Ok(());
         }
         super::check_log(&server.data.lock_queue(self.detached.queue_id), &self.transaction)?;
-        let session = &mut self.loan.session();
         let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
             cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
             super::run_all(cx, &self.transaction, self.resolver, reply)

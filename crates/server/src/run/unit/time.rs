@@ -18,7 +18,7 @@ use crate::catalog::Catalog;
 use crate::run::ServerContext;
 
 const SCRIPT_ON_WORKER: Duration = Duration::from_millis(5);
-/// For a transaction of many short scripts.
+/// For a transaction of many short scripts or commands.
 const TRANSACTION_ON_WORKER: Duration = Duration::from_millis(50);
 /// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
 const SCRIPT_IN_TRANSACTION: Duration = Duration::from_secs(5);
@@ -130,6 +130,7 @@ impl ServerContext<'_, '_> {
     /// Why the unit is undone.
     pub(crate) fn check_limits(&mut self, allowance: &mut Allowance) -> CommandResult {
         let server = self.server();
+        self.data().work().check_client()?;
         let Some(thread) = &mut self.turn.unit.thread else {
             let is_over = allowance.used_at(clock::monotonic()) > allowance.on_worker();
             return if is_over { Err(Needs::OtherThread.into()) } else { Ok(()) };

@@ -1,0 +1,71 @@
+//! Matches a regular expression against a long text in parts, so that the caller can stop it.
+//!
+//! `Regex::is_match` cannot be interrupted, and may take seconds. This drives its lazy DFA instead.
+
+use regex_automata::Input;
+use regex_automata::hybrid::dfa::DFA;
+
+use crate::{Budget, JsonError};
+
+/// Bytes of text between two pauses. In the worst case, each byte builds a state of the DFA.
+const PART: usize = 256;
+/// Maximum memory of the states, in bytes, unless the expression needs more for a few of them.
+const CACHE_SIZE: usize = 256 << 10;
+
+/// Whether `pattern` matches a part of `text`. `None` if a DFA cannot decide that, as for `\b` in a
+/// text that is not ASCII.
+pub(super) fn is_match(
+    pattern: &str,
+    text: &str,
+    budget: &mut Budget<'_>,
+) -> Result<Option<bool>, JsonError> {
+    let config = DFA::config().cache_capacity(CACHE_SIZE).skip_cache_capacity_check(true);
+    let built = DFA::builder().configure(config.unicode_word_boundary(true)).build(pattern);
+    let Ok(dfa) = built else { return Ok(None) };
+    let mut cache = dfa.create_cache();
+    let Ok(mut state) = dfa.start_state_forward(&mut cache, &Input::new(text)) else {
+        return Ok(None);
+    };
+    for part in text.as_bytes().chunks(PART) {
+        budget.pause()?;
+        for byte in part {
+            state = match dfa.next_state(&mut cache, state, *byte) {
+                Ok(next) if next.is_match() || next.is_dead() => return Ok(Some(next.is_match())),
+                Ok(next) if !next.is_quit() => next,
+                _ => return Ok(None),
+            };
+        }
+    }
+    Ok(dfa.next_eoi_state(&mut cache, state).ok().map(|last| last.is_match()))
+}
+
+#[cfg(test)]
+mod tests {
+    use regex::Regex;
+
+    use super::*;
+
+    #[test]
+    fn agrees_with_a_match_in_one_step() {
+        let long = "ab ".repeat(300) + "c";
+        for pattern in ["", "^$", "^ab", "^b", "c$", "b$", "(?i)AB C", r"\bc\b", "é.", "x|b c"] {
+            for text in ["", "c", "café!", &long] {
+                let found = is_match(pattern, text, &mut Budget::default()).unwrap();
+                let expected = Regex::new(pattern).unwrap().is_match(text);
+                let is_decidable = text.is_ascii() || !pattern.contains(r"\b");
+                assert_eq!(found, is_decidable.then_some(expected), "{pattern} in {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_caller_can_stop_it() {
+        let mut pauses = 0;
+        let mut grant = |_| {
+            pauses += 1;
+            pauses < 3
+        };
+        let found = is_match("b", &"a".repeat(10 * PART), &mut Budget::new(&mut grant));
+        assert_eq!(found, Err(JsonError::Refused));
+    }
+}

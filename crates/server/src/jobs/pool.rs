@@ -1,0 +1,298 @@
+//! A pool of threads that the owners of its work share fairly. It grows as work arrives.
+//!
+//! ```text
+//!  work ─▶ a shared thread is free, or its owner has none? ─ yes ─▶ ready ─▶ a thread runs it
+//!            │ no                                                     ▲
+//!            └▶ queue of its owner ─ other work ends; the owner with the fewest threads is next
+//! ```
+//!
+//! Running work cannot be preempted. So each owner gets one thread beyond the shared ones, and the
+//! operating system divides the time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+
+use parking_lot::{Condvar, Mutex};
+
+/// The threads of a [`Pool`].
+pub(super) struct PoolKind {
+    /// The name of each thread, before its number.
+    pub name: &'static str,
+    /// Number of threads that one owner can occupy.
+    pub shared: usize,
+    /// Maximum number of threads, with those for owners that have no other.
+    pub most: usize,
+    /// In bytes.
+    pub stack_size: usize,
+}
+
+/// Those among whom a pool divides its threads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    Server,
+    /// The other nodes of the cluster, on their own behalf.
+    Nodes,
+    User(Arc<[u8]>),
+}
+
+/// An owner that has work.
+struct Share<T> {
+    /// Number of its pieces of work that are ready or running.
+    admitted: usize,
+    waiting: VecDeque<T>,
+    /// The value of [`Schedule::turns`] at its arrival or its last admission.
+    last_turn: u64,
+}
+
+/// Decides the order of work.
+struct Schedule<T> {
+    kind: &'static PoolKind,
+    shares: BTreeMap<Owner, Share<T>>,
+    ready: VecDeque<(Owner, T)>,
+    /// The sum for all shares.
+    admitted: usize,
+    turns: u64,
+}
+
+impl<T> Schedule<T> {
+    fn new(kind: &'static PoolKind) -> Schedule<T> {
+        Schedule { kind, shares: BTreeMap::new(), ready: VecDeque::new(), admitted: 0, turns: 0 }
+    }
+
+    fn add(&mut self, owner: Owner, work: T) {
+        self.turns += 1;
+        let new = || Share { admitted: 0, waiting: VecDeque::new(), last_turn: self.turns };
+        self.shares.entry(owner).or_insert_with(new).waiting.push_back(work);
+        self.admit();
+    }
+
+    /// Called when a piece of work has ended.
+    fn finish(&mut self, owner: &Owner) {
+        self.admitted -= 1;
+        let share = self.shares.get_mut(owner).expect("admitted work keeps its share");
+        share.admitted -= 1;
+        if share.admitted == 0 && share.waiting.is_empty() {
+            self.shares.remove(owner);
+        }
+        self.admit();
+    }
+
+    /// Makes the next piece of work ready, if it may start. One arrival or end admits at most one.
+    fn admit(&mut self) {
+        if self.admitted == self.kind.most {
+            return;
+        }
+        let waiting = self.shares.iter_mut().filter(|(_, share)| !share.waiting.is_empty());
+        if let Some((owner, share)) = waiting.min_by_key(|(_, it)| (it.admitted, it.last_turn))
+            && (self.admitted < self.kind.shared || share.admitted == 0)
+            && let Some(work) = share.waiting.pop_front()
+        {
+            self.turns += 1;
+            self.admitted += 1;
+            (share.admitted, share.last_turn) = (share.admitted + 1, self.turns);
+            self.ready.push_back((owner.clone(), work));
+        }
+    }
+
+    fn remove_waiting(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut removed = Vec::new();
+        self.shares.retain(|_, share| {
+            if share.waiting.iter().any(&is_removed) {
+                let (gone, kept): (VecDeque<T>, _) = share.waiting.drain(..).partition(&is_removed);
+                removed.extend(gone);
+                share.waiting = kept;
+            }
+            share.admitted > 0 || !share.waiting.is_empty()
+        });
+        removed
+    }
+}
+
+pub(super) struct Pool<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    state: Mutex<State<T>>,
+    changed: Condvar,
+}
+
+struct State<T> {
+    schedule: Schedule<T>,
+    /// `None` while no thread may start.
+    threads: Option<Vec<JoinHandle<()>>>,
+    is_closed: bool,
+}
+
+impl<T: Send + 'static> Pool<T> {
+    pub fn new(kind: &'static PoolKind) -> Pool<T> {
+        let state = State { schedule: Schedule::new(kind), threads: None, is_closed: false };
+        Pool(Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new() }))
+    }
+
+    /// Lets [`send`](Pool::send) start threads.
+    pub fn allow_threads(&self) {
+        self.0.state.lock().threads.get_or_insert_default();
+    }
+
+    /// Starts all shared threads now. `perform` makes the function that runs the work of a thread.
+    pub fn start_shared<P>(&self, perform: impl Fn() -> P) -> std::io::Result<()>
+    where
+        P: Fn(T) + Send + 'static,
+    {
+        let mut state = self.0.state.lock();
+        // Work may have arrived before.
+        (0..state.schedule.kind.shared.max(state.schedule.admitted))
+            .try_for_each(|_| self.start_thread(&mut state, perform()))
+    }
+
+    /// Adds work, and a thread if it needs one. A closed pool drops it: all connections have ended.
+    pub fn send<P>(&self, owner: Owner, work: T, perform: impl FnOnce() -> P)
+    where
+        P: Fn(T) + Send + 'static,
+    {
+        let mut state = self.0.state.lock();
+        if state.is_closed {
+            // Dropped work may send further work.
+            return drop(state);
+        }
+        state.schedule.add(owner, work);
+        if state.threads.as_ref().is_some_and(|threads| threads.len() < state.schedule.admitted) {
+            self.grow(&mut state, perform());
+        }
+        drop(state);
+        self.0.changed.notify_one();
+    }
+
+    /// Starts the first thread, if that is possible. Returns whether the pool has one.
+    pub fn ensure_thread<P>(&self, perform: impl FnOnce() -> P) -> bool
+    where
+        P: Fn(T) + Send + 'static,
+    {
+        let mut state = self.0.state.lock();
+        if state.threads.as_ref().is_some_and(Vec::is_empty) {
+            self.grow(&mut state, perform());
+        }
+        state.threads.as_ref().is_some_and(|threads| !threads.is_empty())
+    }
+
+    fn grow(&self, state: &mut State<T>, perform: impl Fn(T) + Send + 'static) {
+        if let Err(error) = self.start_thread(state, perform) {
+            tracing::warn!(%error, pool = state.schedule.kind.name, "cannot start a thread");
+        }
+    }
+
+    fn start_thread(
+        &self,
+        state: &mut State<T>,
+        perform: impl Fn(T) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let (kind, threads) = (state.schedule.kind, state.threads.get_or_insert_default());
+        let name = match kind.most {
+            1 => kind.name.to_owned(),
+            _ => format!("{}-{}", kind.name, threads.len()),
+        };
+        let shared = Arc::clone(&self.0);
+        let thread = Builder::new().name(name).stack_size(kind.stack_size);
+        threads.push(thread.spawn(move || shared.serve(perform))?);
+        Ok(())
+    }
+
+    /// Whether some work waits for the end of other work.
+    pub fn has_waiting(&self) -> bool {
+        self.0.state.lock().schedule.shares.values().any(|share| !share.waiting.is_empty())
+    }
+
+    /// Takes out work that waits for the end of other work.
+    pub fn remove_waiting(&self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+        self.0.state.lock().schedule.remove_waiting(is_removed)
+    }
+
+    /// Runs the next piece of work on this thread. Returns whether there was one.
+    #[cfg(feature = "simulation")]
+    pub fn run_next(&self, perform: impl FnOnce(T)) -> bool {
+        let Some((owner, work)) = self.0.state.lock().schedule.ready.pop_front() else {
+            return false;
+        };
+        perform(work);
+        self.0.state.lock().schedule.finish(&owner);
+        true
+    }
+}
+
+impl<T> Pool<T> {
+    /// Ends the threads once all work is done, and returns them.
+    pub fn close(&self) -> Vec<JoinHandle<()>> {
+        let mut state = self.0.state.lock();
+        state.is_closed = true;
+        self.0.changed.notify_all();
+        state.threads.take().unwrap_or_default()
+    }
+}
+
+impl<T> Drop for Pool<T> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl<T> Shared<T> {
+    fn serve(&self, perform: impl Fn(T)) {
+        let mut state = self.state.lock();
+        loop {
+            self.changed.wait_while(&mut state, |it| it.schedule.ready.is_empty() && !it.is_closed);
+            let Some((owner, work)) = state.schedule.ready.pop_front() else { return };
+            parking_lot::MutexGuard::unlocked(&mut state, || perform(work));
+            state.schedule.finish(&owner);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIND: PoolKind = PoolKind { name: "test", shared: 2, most: 3, stack_size: 0 };
+
+    fn user(work: &str) -> Owner {
+        Owner::User(work.as_bytes()[..1].into())
+    }
+
+    /// The first letter of a piece of work is its user.
+    fn schedule(arrivals: &'static str) -> Schedule<&'static str> {
+        let mut schedule = Schedule::new(&KIND);
+        arrivals.split(' ').for_each(|work| schedule.add(user(work), work));
+        schedule
+    }
+
+    fn started(schedule: &mut Schedule<&'static str>) -> String {
+        schedule.ready.drain(..).map(|(_, work)| work).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_user_without_a_thread_does_not_wait_for_another_user() {
+        let mut schedule = schedule("a1 a2 a3 a4 b1 b2");
+        assert_eq!(started(&mut schedule), "a1 a2 b1");
+        for (ended, next) in [("a", ""), ("b", "b2"), ("b", "a3"), ("a", "a4")] {
+            schedule.finish(&user(ended));
+            assert_eq!(started(&mut schedule), next);
+        }
+    }
+
+    #[test]
+    fn more_users_than_threads_take_turns() {
+        let mut schedule = schedule("a1 b1 c1 a2 a3 d1 d2");
+        assert_eq!(started(&mut schedule), "a1 b1 c1");
+        for (ended, next) in [("a", "a2"), ("a", "d1"), ("d", "a3"), ("a", "d2")] {
+            schedule.finish(&user(ended));
+            assert_eq!(started(&mut schedule), next);
+        }
+    }
+
+    #[test]
+    fn removed_work_leaves_nothing_behind() {
+        let mut schedule = schedule("a1 a2 b1 a3 c1");
+        assert_eq!(schedule.remove_waiting(|_| true), ["a3", "c1"]);
+        ["a", "a", "b"].iter().for_each(|ended| schedule.finish(&user(ended)));
+        assert!(schedule.shares.is_empty() && schedule.admitted == 0);
+    }
+}

@@ -1,0 +1,252 @@
+//! The long work of one user delays neither the operator nor other users, and ends with its client.
+//!
+//! Each server has one worker. The work of these tests would take far longer than they do, so a reply
+//! to it shows that the operator had to wait.
+
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+
+/// A path that takes many seconds for the key `doc`.
+const COSTLY_PATH: &str = "$[?(@ =~ 'a[ab]{9000}c')]";
+const COSTLY_READ: [&str; 3] = ["JSON.GET", "doc", COSTLY_PATH];
+const ENDLESS_WRITE: [&str; 3] = ["EVAL", "redis.call('SET', 'half', 1) while true do end", "0"];
+
+#[track_caller]
+fn run(client: &mut Connection, line: &str) -> Reply {
+    client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+fn text(client: &mut Connection, line: &str) -> String {
+    let Reply::Bulk(text) = run(client, line) else { panic!("{line} returns no text") };
+    String::from_utf8(text).unwrap()
+}
+
+/// A server with the key `doc` and the users `ann` and `bob`, and the connection of its operator.
+fn start() -> (TestServer, Connection) {
+    let server = TestServer::new().set("io-threads", 1).start();
+    let (mut operator, mut rng) = (server.client(), fastrand::Rng::with_seed(1));
+    let letters: String = (0..180_000).map(|_| rng.char('a'..='b')).collect();
+    run(&mut operator, &format!("JSON.SET doc $ [\"{letters}\"]"));
+    for user in ["ann", "bob"] {
+        run(&mut operator, &format!("ACL SETUSER {user} on nopass ~* &* +@all"));
+    }
+    (server, operator)
+}
+
+fn log_in(server: &TestServer, user: &str) -> Connection {
+    let mut client = server.client();
+    run(&mut client, &format!("AUTH {user} any"));
+    client
+}
+
+/// Sends requests as `bob`, and reads all replies but the last.
+fn begin(server: &TestServer, requests: &[&[&str]]) -> Connection {
+    let (mut client, (last, earlier)) = (log_in(server, "bob"), requests.split_last().unwrap());
+    earlier.iter().for_each(|words| assert!(!client.ask(words).unwrap().has_error()));
+    client.send(last).unwrap();
+    client
+}
+
+fn await_clients(operator: &mut Connection, command: &str, count: usize) {
+    eventually(&format!("{count} clients run {command}"), || {
+        text(operator, "CLIENT LIST").matches(&format!(" cmd={command} ")).count() == count
+    });
+}
+
+/// A job is counted when it has ended.
+fn await_failures(operator: &mut Connection, command: &str, count: usize) {
+    eventually(&format!("{count} calls of {command} have failed"), || {
+        text(operator, "INFO commandstats").lines().any(|line| {
+            line.starts_with(&format!("cmdstat_{command}:"))
+                && line.split(',').any(|field| field == format!("failed_calls={count}"))
+        })
+    });
+}
+
+#[test]
+fn full_threads_delay_no_other_user_and_a_revocation_frees_them() {
+    let (server, mut operator) = start();
+    for revocation in ["CLIENT KILL USER bob", "ACL SETUSER bob -json.get", "ACL DELUSER bob"] {
+        run(&mut operator, "ACL SETUSER bob +@all");
+        run(&mut operator, "CONFIG RESETSTAT");
+        let mut clients: Vec<_> = (0..30).map(|_| begin(&server, &[&COSTLY_READ])).collect();
+        await_clients(&mut operator, "json.get", 30);
+        run(&mut log_in(&server, "ann"), "KEYS *");
+        run(&mut log_in(&server, "bob"), "SAVE");
+        run(&mut operator, revocation);
+        clients.iter_mut().for_each(|it| assert_eq!(it.reply_or_end(), Reply::Closed));
+        await_failures(&mut operator, "json.get", 30);
+    }
+}
+
+#[test]
+fn a_queued_transaction_of_a_killed_client_leaves_nothing_behind() {
+    let (server, mut operator) = start();
+    let _running: Vec<_> = (0..3).map(|_| begin(&server, &[&COSTLY_READ])).collect();
+    await_clients(&mut operator, "json.get", 3);
+    let mut client = log_in(&server, "bob");
+    let Reply::Integer(id) = run(&mut client, "CLIENT ID") else { panic!("no id") };
+    run(&mut client, "HELLO 3");
+    for line in ["SUBSCRIBE news", "WATCH n", "MULTI", "INCR n", "CLIENT ID", "KEYS *"] {
+        run(&mut client, line);
+    }
+    client.send(&["EXEC"]).unwrap();
+    await_clients(&mut operator, "exec", 1);
+    run(&mut operator, &format!("CLIENT KILL ID {id}"));
+    await_failures(&mut operator, "exec", 1);
+    assert_eq!(run(&mut operator, "PUBSUB CHANNELS"), Reply::Array(Vec::new()));
+    assert_eq!(run(&mut operator, "GET n"), Reply::Null);
+    assert!(!text(&mut operator, "INFO commandstats").contains("cmdstat_json.get:"));
+}
+
+#[test]
+fn long_work_in_a_transaction_or_a_script_leaves_the_worker_and_is_undone() {
+    let (server, mut operator) = start();
+    let script = "redis.call('SET', 'half', 1) return redis.pcall('JSON.GET', 'doc', ARGV[1])";
+    let write = ["SET", "half", "1"];
+    let cases: [(&str, &[&[&str]]); 4] = [
+        ("exec", &[&["MULTI"], &write, &COSTLY_READ, &["EXEC"]]),
+        ("exec", &[&["MULTI"], &write, &["CLIENT", "ID"], &COSTLY_READ, &["EXEC"]]),
+        ("eval", &[&["EVAL", script, "0", COSTLY_PATH]]),
+        ("eval", &[&ENDLESS_WRITE]),
+    ];
+    for (command, requests) in cases {
+        run(&mut operator, "CONFIG RESETSTAT");
+        let mut client = begin(&server, requests);
+        await_clients(&mut operator, command, 1);
+        run(&mut operator, "CLIENT KILL USER bob");
+        assert_eq!(client.reply_or_end(), Reply::Closed, "{requests:?}");
+        await_failures(&mut operator, command, 1);
+        assert_eq!(run(&mut operator, "DEL half"), Reply::Integer(0));
+    }
+}
+
+#[test]
+fn a_transaction_of_the_operator_does_not_wait_for_a_script() {
+    let (server, mut operator) = start();
+    let _client = begin(&server, &[&ENDLESS_WRITE]);
+    eventually("the script has locked all keys", || {
+        let Reply::Array(stats) = run(&mut operator, "FUNCTION STATS") else { panic!("no map") };
+        stats[1] != Reply::Null
+    });
+    for line in ["MULTI", "ACL SETUSER bob off", "CLIENT KILL USER bob", "EXEC"] {
+        run(&mut operator, line);
+    }
+    await_failures(&mut operator, "eval", 1);
+}
+
+#[test]
+fn a_shutdown_refuses_the_jobs_that_wait() {
+    let (server, mut operator) = start();
+    let _running: Vec<_> = (0..3).map(|_| begin(&server, &[&COSTLY_READ])).collect();
+    await_clients(&mut operator, "json.get", 3);
+    let mut waiting = begin(&server, &[&["KEYS", "*"]]);
+    await_clients(&mut operator, "keys", 1);
+    operator.send(&["SHUTDOWN"]).unwrap();
+    assert!(format!("{:?}", waiting.reply()).contains("the command has not run"));
+    server.kill();
+}
+
+/// A subscriber whose patterns search a long channel of `a` slowly, and in vain.
+fn subscribe_slowly(server: &TestServer, count: usize) -> Connection {
+    let mut subscriber = server.client();
+    for number in 0..count {
+        run(&mut subscriber, &format!("PSUBSCRIBE *a{}b{number}*", "?".repeat(200)));
+    }
+    subscriber
+}
+
+#[test]
+fn long_comparisons_with_channels_leave_the_worker() {
+    let (server, mut operator) = start();
+    let (_subscriber, channel) = (subscribe_slowly(&server, 2000), "a".repeat(1 << 20));
+    let publish = ["PUBLISH", &channel, "x"];
+    let cases: [(&str, &[&[&str]]); 2] =
+        [("publish", &[&publish]), ("exec", &[&["MULTI"], &publish, &["EXEC"]])];
+    for (command, requests) in cases {
+        let mut client = begin(&server, requests);
+        await_clients(&mut operator, command, 1);
+        run(&mut log_in(&server, "ann"), "PSUBSCRIBE other*");
+        run(&mut operator, "CLIENT KILL USER bob");
+        assert_eq!(client.reply_or_end(), Reply::Closed);
+        await_failures(&mut operator, command, 1);
+    }
+}
+
+#[test]
+fn messages_with_long_comparisons_arrive_in_order() {
+    let (server, mut client) = start();
+    let (mut subscriber, long) = (subscribe_slowly(&server, 5), "a".repeat(60_000) + "b3");
+    run(&mut subscriber, "SUBSCRIBE short");
+    run(&mut client, "CONFIG SET notify-keyspace-events K$");
+    let requests = [
+        vec!["SET", "n", "1"],
+        vec!["PUBLISH", "short", "first"],
+        vec!["PUBLISH", &long, "second"],
+        vec!["PUBLISH", "short", "third"],
+        vec!["SET", &long, "1"],
+    ];
+    client.send_all(&requests).unwrap();
+    let replies = requests.map(|_| client.reply().unwrap());
+    assert_eq!(replies[2], Reply::Integer(1));
+    for payload in ["first", "second", "third", "set"] {
+        let Reply::Array(message) = subscriber.reply().unwrap() else { panic!("no message") };
+        assert_eq!(message.last(), Some(&Reply::Bulk(payload.into())));
+    }
+    let Reply::Array(channels) = run(&mut client, "PUBSUB CHANNELS *h?r*") else { panic!() };
+    assert_eq!(channels, [Reply::Bulk("short".into())]);
+}
+
+#[test]
+fn each_command_refuses_a_pattern_that_takes_quadratic_time() {
+    let (_server, mut client) = start();
+    let (any, commands) = (
+        "?".repeat(30_000),
+        "KEYS,SCAN 0 MATCH,HSCAN k 0 MATCH,SSCAN k 0 MATCH,ZSCAN k 0 MATCH,PUBSUB CHANNELS,\
+         PUBSUB SHARDCHANNELS,CONFIG GET,COMMAND LIST FILTERBY PATTERN,FUNCTION LIST LIBRARYNAME,\
+         PSUBSCRIBE",
+    );
+    for command in commands.split(',') {
+        let line = format!("{command} *a{any}b*");
+        let reply = client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap();
+        assert!(matches!(reply, Reply::Error(text) if text.contains("too complex")), "{command}");
+        run(&mut client, &format!("{command} *{any}b*"));
+    }
+}
+
+/// The CPU time in a `stat` file of Linux, in ticks.
+#[cfg(target_os = "linux")]
+fn cpu_ticks(path: &std::path::Path) -> u64 {
+    let stat = std::fs::read_to_string(path.join("stat")).unwrap();
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_worker_loads_no_slow_library_after_a_start() {
+    let (mut server, mut client) = start();
+    for number in 0..20 {
+        let library = format!(
+            "#!lua name=l{number}\nlocal n = 0 for i = 1, 2000000 do n = n + 1 end \
+             redis.register_function('f{number}', function() return n end)"
+        );
+        client.call(&[b"FUNCTION", b"LOAD", library.as_bytes()]);
+    }
+    client.send(&["SHUTDOWN"]).unwrap();
+    assert_eq!(server.await_end(), Some(0));
+    let server = server.start();
+    let (mut client, process) = (server.client(), format!("/proc/{}", server.process_id()));
+    run(&mut client, "FUNCTION STATS");
+    let worker = aryavarth_testkit::eventually_some("the worker has its name", || {
+        let mut threads = std::fs::read_dir(format!("{process}/task")).ok()?.flatten();
+        let name = |path: std::path::PathBuf| std::fs::read_to_string(path.join("comm"));
+        threads.find(|it| name(it.path()).is_ok_and(|name| name.contains("-io-")))
+    });
+    let ticks = || (cpu_ticks(&worker.path()), cpu_ticks(process.as_ref()));
+    let before = ticks();
+    for number in (0..20).chain([19, 19]) {
+        assert_eq!(run(&mut client, &format!("FCALL f{number} 0")), Reply::Integer(2_000_000));
+    }
+    let (of_worker, of_all) = (ticks().0 - before.0, ticks().1 - before.1);
+    assert!(of_worker < of_all / 2, "{of_worker} of {of_all} ticks");
+}
