@@ -24,7 +24,7 @@ use crate::error::CommandError;
 use crate::eviction::Eviction;
 use crate::eviction::limit::DataLimit;
 use crate::host::Host;
-use crate::memory::{Charge, ClientMemory};
+use crate::memory::{Charge, ClientMemory, Metered};
 use crate::shutdown::Shutdown;
 use crate::write_lock::WriteLock;
 
@@ -180,7 +180,13 @@ impl Data {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
-    /// Begins to count the memory that a command uses besides its reply. All clients share the limit.
+    /// Begins to measure the memory that a command uses besides its reply. All clients share the limit.
+    #[inline]
+    pub fn metered(&self, sender: Sender) -> Metered<'_> {
+        self.memory.metered(self.clients_memory(sender))
+    }
+
+    /// Begins to count declared memory under the same limit.
     #[inline]
     pub fn charge(&self, sender: Sender) -> Charge<'_> {
         self.memory.charge(self.clients_memory(sender))

@@ -1,8 +1,15 @@
-//! The total memory of all clients' buffers, and the charges of their commands.
+//! The total memory of all clients: their buffers, and what their commands use.
+//!
+//! | type | counts | for |
+//! |---|---|---|
+//! | [`Metered`] | what the allocator measures on one thread | a command or a search while it runs |
+//! | [`Charge`] | what its owner declares | the writes of a unit; tasks that move between threads |
+//! | [`Held`] | a fixed amount | what outlives its command |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aryavarth_heap::HeapMeter;
 use aryavarth_resp::{Budget, Reply};
 
 /// Memory that each command may use without a charge, in bytes. So small commands work on a server
@@ -48,6 +55,12 @@ impl ClientMemory {
         Charge { budget: self.budget(limit), taken: 0, left: FREE }
     }
 
+    /// Begins to measure the memory of a command on this thread. `limit` is `maxmemory-clients`.
+    #[inline]
+    pub fn metered(&self, limit: Option<usize>) -> Metered<'_> {
+        Metered { charge: self.charge(limit), meter: HeapMeter::start(), covered: 0 }
+    }
+
     /// Counts `bytes` until the result is dropped.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.change(0, bytes);
@@ -90,7 +103,7 @@ impl Drop for Held {
     }
 }
 
-/// Memory that a command uses for a while. It is given back when this is dropped.
+/// Declared memory. It is given back when this is dropped.
 #[derive(Debug)]
 pub struct Charge<'m> {
     budget: Budget<'m>,
@@ -133,37 +146,9 @@ impl Charge<'_> {
         }
     }
 
-    /// Refuses nothing from now on.
-    pub fn lift_limit(&mut self) {
-        self.budget.limit = usize::MAX;
-    }
-
-    /// Allows `bytes` more without counting them.
-    pub fn allow(&mut self, bytes: usize) {
-        self.left += bytes;
-    }
-
     /// Bytes that count for all clients.
     pub fn taken(&self) -> usize {
         self.taken
-    }
-
-    /// The bytes to take so that `total` bytes are covered.
-    pub fn lacks(&self, total: usize) -> usize {
-        if total <= self.taken + self.left { 0 } else { total - self.taken }
-    }
-
-    /// A second charge, which gets the bytes that are left.
-    #[inline]
-    pub fn split_off(&mut self) -> Self {
-        Charge { budget: self.budget, taken: 0, left: std::mem::take(&mut self.left) }
-    }
-
-    /// Undoes [`split_off`](Charge::split_off).
-    #[inline]
-    pub fn absorb(&mut self, mut other: Self) {
-        self.taken += std::mem::take(&mut other.taken);
-        self.left += other.left;
     }
 
     /// Gives back what was taken since [`taken`](Charge::taken) returned `kept`.
@@ -186,6 +171,82 @@ impl Charge<'_> {
 impl Drop for Charge<'_> {
     fn drop(&mut self) {
         self.end();
+    }
+}
+
+/// The measured memory of a command, besides its reply. Its peak counts until the command ends.
+#[derive(Debug)]
+pub struct Metered<'m> {
+    charge: Charge<'m>,
+    meter: HeapMeter,
+    /// The most bytes that the command has needed so far, or may use without a charge.
+    covered: usize,
+}
+
+impl Metered<'_> {
+    /// Bytes that the command has allocated, and not freed.
+    #[inline]
+    pub fn used(&mut self) -> usize {
+        self.meter.used()
+    }
+
+    /// Covers what the command has allocated, and `bytes` that it allocates next. Returns `false` if
+    /// clients may not use that much.
+    #[inline]
+    pub fn reserve(&mut self, bytes: usize) -> bool {
+        let total = self.used().saturating_add(bytes);
+        self.cover(total)
+    }
+
+    /// As [`reserve`](Metered::reserve), for a command that will have `total` bytes in all.
+    #[inline]
+    pub fn cover(&mut self, total: usize) -> bool {
+        let fits = total <= self.covered || self.charge.take(total - self.covered);
+        if fits {
+            self.covered = self.covered.max(total);
+        }
+        fits
+    }
+
+    /// Refuses nothing during `work`, but counts it.
+    #[inline]
+    pub fn without_limit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+        let limit = std::mem::replace(&mut self.charge.budget.limit, usize::MAX);
+        let result = work(self);
+        self.charge.budget.limit = limit;
+        result
+    }
+
+    /// Allows `bytes` more without counting them.
+    pub fn allow(&mut self, bytes: usize) {
+        self.charge.left += bytes;
+    }
+
+    /// Bytes that count for all clients.
+    pub fn taken(&self) -> usize {
+        self.charge.taken
+    }
+
+    /// Gives everything back, and begins to measure the next command.
+    #[inline]
+    pub fn restart(&mut self) {
+        self.charge.end();
+        (self.meter, self.covered) = (HeapMeter::start(), 0);
+    }
+
+    /// A second handle, for a closure that cannot borrow this one.
+    #[inline]
+    pub fn split_off(&self) -> Self {
+        Metered { charge: Charge { taken: 0, ..self.charge }, ..*self }
+    }
+
+    /// Undoes [`split_off`](Metered::split_off).
+    #[inline]
+    pub fn absorb(&mut self, mut other: Self) {
+        self.charge.taken += std::mem::take(&mut other.charge.taken);
+        if other.covered > self.covered {
+            (self.covered, self.charge.left) = (other.covered, other.charge.left);
+        }
     }
 }
 

@@ -11,11 +11,12 @@ use aryavarth_containment::{contain, uncontained};
 use aryavarth_data::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
 use aryavarth_data::handles::access::ReadClock;
 use aryavarth_data::handles::all_keys::Led;
-use aryavarth_data::memory::Charge;
+use aryavarth_data::memory::Metered;
 use aryavarth_data::write_lock::lock_records;
 use aryavarth_data::{ClientFlags, Data, Sender};
+use aryavarth_heap::exempt;
 use aryavarth_resp::Args;
-use aryavarth_search::{Content, Host, Index, Part, SearchError, Wanted};
+use aryavarth_search::{Content, Host, Index, Memory, Part, SearchError, Wanted};
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
@@ -23,7 +24,8 @@ use crate::Definition;
 use crate::background::{Background, is_indexing};
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
-use crate::live::LiveIndex;
+use crate::key_scan::scan_keys;
+use crate::live::{LiveIndex, Reading};
 use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
 
@@ -51,9 +53,6 @@ impl Call {
     /// A call that delays others also ends after `search-timeout`, regardless of `timeout`.
     pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
         data.await_all(&self.earlier)?;
-        let after = |start: Duration, millis| {
-            start.checked_add(Duration::from_millis(millis)).filter(|_| millis > 0)
-        };
         Ok(Running {
             call: self,
             shards: self.shard.into_iter().collect(),
@@ -63,14 +62,20 @@ impl Call {
                 self.delays_since,
                 data.config().current().search_timeout.0.unsigned_abs(),
             ),
-            charge: RefCell::new(data.charge(self.sender)),
+            memory: Some(RefCell::new(data.metered(self.sender))),
+            lacks_memory: Cell::new(false),
             is_lost: Cell::new(false),
             failed_read: Cell::new(None),
         })
     }
 }
 
-/// A call on its thread. Its results count as memory of clients until it is dropped.
+/// `None` if `millis` is 0.
+fn after(start: Duration, millis: u64) -> Option<Duration> {
+    start.checked_add(Duration::from_millis(millis)).filter(|_| millis > 0)
+}
+
+/// A call on its thread. What the thread allocates counts as memory of clients until this is dropped.
 pub struct Running<'c> {
     call: &'c Call,
     /// The shards whose records are locked for each snapshot.
@@ -79,7 +84,8 @@ pub struct Running<'c> {
     deadline: Option<Duration>,
     /// Applies while other commands wait for the call.
     deadline_if_awaited: Option<Duration>,
-    charge: RefCell<Charge<'c>>,
+    memory: Option<RefCell<Metered<'c>>>,
+    lacks_memory: Cell<bool>,
     /// Whether the replica could not be read, as while it receives a snapshot.
     is_lost: Cell<bool>,
     /// Why a document could not be read. The search passes on only the text of that error.
@@ -92,9 +98,14 @@ impl Running<'_> {
         Running { shards, ..self }
     }
 
-    /// For work that only a shutdown or its client may end.
-    pub fn without_deadlines(self) -> Self {
-        Running { deadline: None, deadline_if_awaited: None, ..self }
+    /// Replaces the timeout of [`Call::begin`].
+    pub fn with_timeout(self, timeout: u64) -> Self {
+        Running { deadline: after(self.call.began, timeout), ..self }
+    }
+
+    /// For work that only a shutdown or its client may end, and whose memory other threads free.
+    pub fn without_limits(self) -> Self {
+        Running { deadline: None, deadline_if_awaited: None, memory: None, ..self }
     }
 
     /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error.
@@ -104,18 +115,60 @@ impl Running<'_> {
         definition: &Definition,
         search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
     ) -> Result<R, CommandError> {
-        if !is_indexing(self.data()) {
-            return Err(command_error(IndexerError::SwitchedOff));
+        let live = self.live(indexer, definition)?;
+        let reading = exempt(|| live.read(self)).map_err(|it| self.explain(it))?;
+        self.search(&live, &reading, search)
+    }
+
+    /// The keys that searches can find. If the index is empty for lack of memory, a scan finds them.
+    pub fn keys(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+        part: Part<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let live = self.live(indexer, definition)?;
+        match exempt(|| live.read(self)) {
+            Ok(reading) => self.search(&live, &reading, |index, host| {
+                index.keys(part).map(|key| host.reserve(key.len()).map(|()| key.to_vec())).collect()
+            }),
+            Err(IndexerError::TooLarge { .. } | IndexerError::Failed) => {
+                scan_keys(&live, part, self, &self.host()).map_err(|it| self.explain(it))
+            }
+            Err(error) => Err(self.explain(error)),
         }
-        let live = indexer.index(definition);
-        let reading = live
-            .read(self)
-            .map_err(|it| if self.is_lost.get() { LOST } else { command_error(it) })?;
-        let host = Documents { running: self, moment: Some((&reading.moment, &live)) };
-        let name = definition.name.escape_ascii();
-        contain(format_args!("search in {name}"), || search(reading.index(), &host))?.map_err(
-            |it| command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it))),
-        )
+    }
+
+    /// The memory of an index has its own limit, also while a call builds or updates it.
+    fn live(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+    ) -> Result<Arc<LiveIndex>, CommandError> {
+        match is_indexing(self.data()) {
+            true => Ok(exempt(|| indexer.index(definition))),
+            false => Err(command_error(IndexerError::SwitchedOff)),
+        }
+    }
+
+    fn explain(&self, error: IndexerError) -> CommandError {
+        if self.is_lost.get() { LOST } else { command_error(error) }
+    }
+
+    fn search<R>(
+        &self,
+        live: &LiveIndex,
+        reading: &Reading<'_, '_>,
+        search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
+    ) -> Result<R, CommandError> {
+        let host = Documents { running: self, moment: Some((&reading.moment, live)) };
+        let name = live.name.escape_ascii();
+        let found = contain(format_args!("search in {name}"), || search(reading.index(), &host))?;
+        // A refusal may have looked like a missing value.
+        let found = if self.lacks_memory.get() { Err(no_memory()) } else { found };
+        found.map_err(|it| {
+            command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it)))
+        })
     }
 
     /// For work on results, which reads no documents.
@@ -172,7 +225,7 @@ impl<'c> Supervisor<'c> for Running<'c> {
     }
 
     fn check(&self) -> crate::Result<()> {
-        Ok(self.host().check()?)
+        Ok(Documents { running: self, moment: None }.check_time()?)
     }
 
     fn memory_limit(&self) -> usize {
@@ -188,11 +241,8 @@ struct Documents<'d, 'c> {
 impl Host for Documents<'_, '_> {
     fn read(&self, key: &[u8], wanted: Wanted<'_>) -> aryavarth_search::Result<Option<Content>> {
         let Some((moment, live)) = self.moment else { return Ok(None) };
-        // The search charges for what it keeps.
-        let mut copy = self.running.background.data.charge(self.running.call.sender);
-        let stored = uncontained(|| {
-            moment.document(key, live.schema.source, wanted, &mut |it| copy.take(it))
-        });
+        let mut admit = |bytes| self.reserve(bytes).is_ok();
+        let stored = uncontained(|| moment.document(key, live.schema.source, wanted, &mut admit));
         let stored = stored.map_err(|error| {
             let text = error.to_string();
             self.running.failed_read.set(Some(error));
@@ -221,11 +271,24 @@ impl Host for Documents<'_, '_> {
         }
     }
 
-    fn charge(&self, bytes: usize) -> aryavarth_search::Result<()> {
-        if self.running.charge.borrow_mut().take(bytes) { Ok(()) } else { Err(no_memory()) }
-    }
-
     fn check(&self) -> aryavarth_search::Result<()> {
+        self.reserve(0).and_then(|()| self.check_time())
+    }
+}
+
+impl Memory for Documents<'_, '_> {
+    fn reserve(&self, bytes: usize) -> aryavarth_search::Result<()> {
+        let Running { memory, lacks_memory, .. } = self.running;
+        if lacks_memory.get() || memory.as_ref().is_some_and(|it| !it.borrow_mut().reserve(bytes)) {
+            lacks_memory.set(true);
+            return Err(no_memory());
+        }
+        Ok(())
+    }
+}
+
+impl Documents<'_, '_> {
+    fn check_time(&self) -> aryavarth_search::Result<()> {
         let Running { call, background, deadline, deadline_if_awaited, .. } = self.running;
         if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));

@@ -22,6 +22,8 @@ mod cursors;
 mod error;
 mod graph_files;
 mod indexer;
+mod key_memory;
+mod key_scan;
 mod live;
 mod moment;
 mod pending;

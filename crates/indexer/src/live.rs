@@ -19,6 +19,7 @@ use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
 use crate::error::{IndexerError, Result};
+use crate::key_memory::KeyMemory;
 use crate::moment::{Moment, is_document};
 use crate::pending::{Changed, Pending, covers};
 use crate::recovery::Recovery;
@@ -27,8 +28,6 @@ use crate::usage::Usage;
 
 /// Number of keys that one step reads. Searches run between steps.
 const STEP: usize = 256;
-/// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
-const LARGEST_DOCUMENT: usize = 64 << 20;
 /// How long background work waits for a search. Other searches and indexes wait meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -102,7 +101,7 @@ impl LiveIndex {
         usage: Usage,
     ) -> LiveIndex {
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
-        let mut pending = Pending::new(KeyspaceNumber::DEFAULT);
+        let mut pending = Pending::new(KeyspaceNumber::DEFAULT, usage.pending_bytes());
         pending.has_gap = true;
         LiveIndex {
             name,
@@ -166,7 +165,7 @@ impl LiveIndex {
         if matches!(state.phase, Phase::Following) {
             let moment = supervisor.moment()?;
             let is_current = self.pending.lock().len() == 0
-                && !self.has_gap(moment.keyspace)
+                && !self.has_gap(moment.keyspace, supervisor.memory_limit())
                 && self.unreported(&state.index, &moment).next().is_none();
             if is_current {
                 return Ok(Reading { state, moment });
@@ -219,7 +218,7 @@ impl LiveIndex {
             Phase::New(_) | Phase::Scanning(_) => true,
             Phase::Following => {
                 self.pending.lock().len() > 0
-                    || self.has_gap(supervisor.keyspace())
+                    || self.has_gap(supervisor.keyspace(), supervisor.memory_limit())
                     || state.index.expired(now()).next().is_some()
             }
         };
@@ -289,9 +288,12 @@ impl LiveIndex {
         matches!(state.phase, Phase::Following).then(take)?
     }
 
-    fn has_gap(&self, keyspace: &Keyspace) -> bool {
+    /// Whether the index must read all keys again. `limit` is that of all indexes.
+    fn has_gap(&self, keyspace: &Keyspace, limit: usize) -> bool {
         let pending = self.pending.lock();
-        pending.has_gap || pending.keyspace != keyspace.number()
+        pending.has_gap
+            || pending.keyspace != keyspace.number()
+            || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::limit_under(limit))
     }
 
     /// The changes at a moment that the store does not report: expiry, and the writes of a transaction.
@@ -320,7 +322,7 @@ impl LiveIndex {
         if matches!(state.phase, Phase::Failed) {
             return Err(IndexerError::Failed);
         }
-        if self.has_gap(keyspace) {
+        if self.has_gap(keyspace, limit) {
             self.begin_scan(state, keyspace)?;
             // A write that was not noted may still be applied. A snapshot waits for it.
             supervisor.data().snapshot()?;
@@ -343,9 +345,8 @@ impl LiveIndex {
                 state.phase = Phase::Following;
             }
             None => {
-                return Ok(
-                    Some(moment).filter(|it| most == usize::MAX && !self.has_gap(it.keyspace))
-                );
+                return Ok(Some(moment)
+                    .filter(|it| most == usize::MAX && !self.has_gap(it.keyspace, limit)));
             }
         }
         let percent =
@@ -366,7 +367,8 @@ impl LiveIndex {
             Index::new(Arc::clone(&self.schema), &graphs)
         })?;
         state.recovery.annotate(&mut state.index);
-        let old = std::mem::replace(&mut *self.pending.lock(), Pending::new(keyspace.number()));
+        let new = Pending::new(keyspace.number(), self.usage.pending_bytes());
+        let old = std::mem::replace(&mut *self.pending.lock(), new);
         // Not under the lock, for which writers wait.
         drop(old);
         self.percent.store(0, Ordering::Relaxed);
@@ -376,7 +378,7 @@ impl LiveIndex {
     }
 
     /// Adds the next keys that the index covers to `found`. Returns where the scan continues.
-    fn scan(
+    pub(crate) fn scan(
         &self,
         keyspace: &Keyspace,
         position: ScanPosition,
@@ -424,22 +426,30 @@ impl LiveIndex {
             }
             if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key)) {
                 let (source, wanted) = (self.schema.source, Wanted::Fields(&names));
-                let read = || {
-                    let mut copied = 0;
-                    moment.document(&key, source, wanted, &mut |bytes| {
-                        copied += bytes;
-                        copied <= LARGEST_DOCUMENT
-                    })
-                };
+                let limit = supervisor.memory_limit();
+                let memory = self.usage.begin_key(limit);
+                let read = || moment.document(&key, source, wanted, &mut memory.admit_copies());
                 if !moment.uncommitted.is_empty() {
                     self.pending.lock().add(Changed::Key(key.as_slice().into()));
                 }
-                state.recovery.set((&self.name, &mut state.index), &key, read)?;
-                self.count_memory(state, supervisor.memory_limit())?;
+                state.recovery.set((&self.name, &mut state.index), &key, read, &memory)?;
+                if memory.is_refused() {
+                    self.note_refused(&key, KeyMemory::limit_under(limit));
+                }
+                self.count_memory(state, limit)?;
             }
             changes.pop_first();
         }
         self.count_memory(state, supervisor.memory_limit()).map(|()| moment)
+    }
+
+    /// Notes that a key has exceeded its memory limit. Logs only the first one of a scan.
+    fn note_refused(&self, key: &[u8], limit: usize) {
+        let earlier = self.pending.lock().exceeded_key_limit.replace(limit);
+        if earlier.is_none() {
+            let (index, key) = (self.name.escape_ascii(), key[..key.len().min(128)].escape_ascii());
+            tracing::warn!(%index, %key, limit, "key not indexed: too large for search-max-memory");
+        }
     }
 
     /// Empties the index if it has grown, and all together exceed the limit. A complete index that stays within an
@@ -462,6 +472,9 @@ impl LiveIndex {
         state.index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
         state.phase = phase;
         self.pending.lock().has_gap = true;
+        let unread = self.pending.lock().take(usize::MAX);
+        // Not under the lock, for which writers wait.
+        drop(unread);
         self.percent.store(0, Ordering::Relaxed);
     }
 

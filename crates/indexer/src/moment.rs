@@ -6,6 +6,7 @@ use std::ops::Range;
 use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, Snapshot, UnixMillis, ValueTag,
 };
+use aryavarth_heap::Exemption;
 use aryavarth_search::{Content, Source, Stored, Wanted};
 use aryavarth_topology::Slot;
 use aryavarth_values::elements::{self, CollectionId, MainParts, Part};
@@ -229,7 +230,12 @@ impl Moment<'_> {
         };
         let number = keyspace.number();
         Ok(match self.uncommitted.records.get(&number).and_then(|records| records.get(key)) {
-            None => self.snapshot.read_entry(keyspace, key, take)?.flatten(),
+            None => {
+                // A lookup may fill the record cache, which has a budget of its own.
+                let exemption = Exemption::begin();
+                let take = |entry: EntryRef<'_>| exemption.except(|| take(entry));
+                self.snapshot.read_entry(keyspace, key, take)?.flatten()
+            }
             Some(None) => None,
             Some(&Some(Record { ref value, tag, version, expires_at })) => {
                 take(EntryRef { keyspace: number, key, value, tag, version, expires_at })

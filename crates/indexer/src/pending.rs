@@ -1,6 +1,9 @@
 //! The keys that have changed since an index read them. Writers add to them while the store is locked.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use aryavarth::KeyspaceNumber;
 use aryavarth_search::{Schema, Source};
@@ -10,6 +13,10 @@ use aryavarth_values::elements::{CollectionId, Part};
 
 /// Maximum memory of the pending keys of an index, in bytes. Above it, all keys are read again.
 const MAX_BYTES: usize = 64 << 20;
+/// The same for all indexes together, as each has its own copy of a key.
+const MAX_OF_ALL: usize = 128 << 20;
+/// Bytes that an index may always use, so that a small one outlasts a flood of keys for others.
+const GUARANTEED: usize = 64 << 10;
 /// Memory of a key besides its bytes.
 const OVERHEAD: usize = 64;
 
@@ -52,20 +59,33 @@ pub(crate) struct Pending {
     /// Not a hash table, whose growth would stop the writers.
     changes: BTreeSet<Changed>,
     bytes: usize,
+    /// The sum of `bytes` of all indexes.
+    total: Arc<AtomicUsize>,
     /// Whether changes are missing, so that the index must begin again.
     pub has_gap: bool,
+    /// The memory limit of a key, if one has exceeded it. With a higher one, the index must begin again.
+    pub exceeded_key_limit: Option<usize>,
 }
 
 impl Pending {
-    pub fn new(keyspace: KeyspaceNumber) -> Pending {
-        Pending { keyspace, changes: BTreeSet::new(), bytes: 0, has_gap: false }
+    pub fn new(keyspace: KeyspaceNumber, total: Arc<AtomicUsize>) -> Pending {
+        Pending {
+            keyspace,
+            changes: BTreeSet::new(),
+            bytes: 0,
+            total,
+            has_gap: false,
+            exceeded_key_limit: None,
+        }
     }
 
     pub fn add(&mut self, changed: Changed) {
         let bytes = changed.memory();
-        self.has_gap |= self.bytes + bytes > MAX_BYTES;
+        let (own, all) = (self.bytes + bytes, self.total.load(Relaxed) + bytes);
+        self.has_gap |= own > MAX_BYTES || own > GUARANTEED && all > MAX_OF_ALL;
         if !self.has_gap && self.changes.insert(changed) {
             self.bytes += bytes;
+            self.total.fetch_add(bytes, Relaxed);
         }
     }
 
@@ -76,15 +96,26 @@ impl Pending {
     /// Removes up to `most` changes. Removing all takes no time.
     pub fn take(&mut self, most: usize) -> BTreeSet<Changed> {
         if most >= self.changes.len() {
-            self.bytes = 0;
+            self.release(self.bytes);
             return std::mem::take(&mut self.changes);
         }
         let taken: BTreeSet<_> = (0..most).filter_map(|_| self.changes.pop_first()).collect();
-        self.bytes -= taken.iter().map(Changed::memory).sum::<usize>();
+        self.release(taken.iter().map(Changed::memory).sum());
         taken
     }
 
     pub fn copy(&self) -> BTreeSet<Changed> {
         self.changes.clone()
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.total.fetch_sub(bytes, Relaxed);
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.release(self.bytes);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth_containment::{Panicked, contain};
-use aryavarth_search::{Content, Index, SavedGraphs, Stored};
+use aryavarth_search::{Content, Index, Memory, SavedGraphs, Stored};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::Result;
@@ -47,6 +47,7 @@ impl Recovery {
         (name, index): (&[u8], &mut Index),
         key: &[u8],
         read: impl Fn() -> Result<Option<Stored>>,
+        memory: &dyn Memory,
     ) -> Result<()> {
         let (key_name, name) = (key.escape_ascii(), name.escape_ascii());
         let mut stored = read()?;
@@ -54,7 +55,7 @@ impl Recovery {
         if let Some(document) = stored.as_mut().filter(|_| self.tries_first) {
             let trial = || {
                 let mut empty = Index::new(Arc::clone(index.schema()), &SavedGraphs::new());
-                empty.set(key, Some(document.clone()));
+                empty.set(key, Some(document.clone()), memory);
             };
             has_failed = self.excluded.contains(&fingerprint(key, document))
                 || contain(format_args!("key {key_name}, on trial for {name}"), trial).is_err();
@@ -64,11 +65,11 @@ impl Recovery {
         }
         let outcome = match has_failed {
             true => contain(format_args!("failed key {key_name} of {name}"), || {
-                index.set(key, stored);
+                index.set(key, stored, memory);
                 index.note_failure(key, KEY_FAILURE);
             }),
             false => contain(format_args!("key {key_name}, for the index {name}"), || {
-                index.set(key, stored);
+                index.set(key, stored, memory);
             }),
         };
         if outcome.is_err() {

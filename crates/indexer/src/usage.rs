@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use parking_lot::Mutex;
+
+use crate::key_memory::KeyMemory;
 
 /// Number of unread keys above which an index slows the writers of its keys.
 const MAX_BACKLOG: usize = 4096;
@@ -17,6 +20,10 @@ const BACKPRESSURE_SPAN: Duration = Duration::from_millis(50);
 pub(crate) struct Totals {
     /// In bytes.
     pub memory: AtomicUsize,
+    /// Memory of all pending keys, in bytes.
+    pending_bytes: Arc<AtomicUsize>,
+    /// Held while a key is indexed that needs much memory.
+    large_keys: Mutex<()>,
     indexes: AtomicUsize,
     /// Whether an index may have backpressure. Each write reads it.
     pub may_slow_writers: AtomicBool,
@@ -49,6 +56,16 @@ impl Usage {
     /// Memory of all indexes, in bytes.
     pub fn total_memory(&self) -> usize {
         self.totals.memory.load(Relaxed)
+    }
+
+    /// Begins to measure the indexing of one key. `limit` is that of all indexes.
+    pub fn begin_key(&self, limit: usize) -> KeyMemory<'_> {
+        KeyMemory::begin(limit, &self.totals.large_keys)
+    }
+
+    /// The memory of the pending keys of all indexes, in bytes.
+    pub fn pending_bytes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.totals.pending_bytes)
     }
 
     /// Whether the index would fit if all had equal parts of the limit.

@@ -1,4 +1,4 @@
-//! Counts the time and the memory of work whose amount a client decides.
+//! Counts the steps of work whose amount a client decides. The owner of a budget measures the memory.
 
 use crate::JsonError;
 
@@ -6,6 +6,8 @@ use crate::JsonError;
 pub(crate) const MAX_STEPS: usize = 100_000_000;
 /// Number of steps that take less than a millisecond.
 const SHORT_STEPS: usize = 16_000;
+/// Number of steps between two checks of the memory.
+const CHECK_INTERVAL: usize = 256;
 /// Number of bytes that are copied or compared in one step.
 const BYTES_OF_STEP: usize = 64;
 
@@ -14,7 +16,7 @@ const BYTES_OF_STEP: usize = 64;
 pub enum Need {
     /// Another millisecond.
     Time,
-    /// So many further bytes.
+    /// The memory that the work has now, and so many further bytes.
     Memory(usize),
 }
 
@@ -23,8 +25,6 @@ pub struct Budget<'g> {
     /// Returns whether the work may continue. Without it, only the fixed limits apply.
     grant: Option<&'g mut dyn FnMut(Need) -> bool>,
     steps: usize,
-    used_memory: usize,
-    granted_memory: usize,
 }
 
 impl<'g> Budget<'g> {
@@ -32,23 +32,29 @@ impl<'g> Budget<'g> {
         Budget { grant: Some(grant), ..Budget::default() }
     }
 
-    /// A budget that ends after so many steps, or after the fixed limit.
-    pub fn of_steps(steps: usize) -> Budget<'g> {
-        Budget { steps: MAX_STEPS.saturating_sub(steps), ..Budget::default() }
+    /// Continues earlier work, which has left so many steps. The fixed limit still applies.
+    pub fn with_steps_left(self, steps: usize) -> Budget<'g> {
+        Budget { steps: MAX_STEPS.saturating_sub(steps), ..self }
+    }
+
+    pub fn steps_left(&self) -> usize {
+        MAX_STEPS.saturating_sub(self.steps)
     }
 
     /// Called before the work takes so many steps.
     pub fn spend(&mut self, steps: usize) -> Result<(), JsonError> {
         let before = self.steps;
         self.steps = before.saturating_add(steps);
-        match self.steps {
-            ..=SHORT_STEPS => Ok(()),
-            now if now > MAX_STEPS => Err(JsonError::ManySteps),
-            now if (now - 1) / SHORT_STEPS > before.saturating_sub(1) / SHORT_STEPS => {
-                self.request(Need::Time)
-            }
-            _ => Ok(()),
+        if self.steps > MAX_STEPS {
+            return Err(JsonError::ManySteps);
         }
+        if self.steps.saturating_sub(1) / SHORT_STEPS > before.saturating_sub(1) / SHORT_STEPS {
+            self.request(Need::Time)?;
+        }
+        if before / CHECK_INTERVAL != self.steps / CHECK_INTERVAL {
+            self.request(Need::Memory(0))?;
+        }
+        Ok(())
     }
 
     /// Called between the parts of work whose steps are spent already.
@@ -61,23 +67,10 @@ impl<'g> Budget<'g> {
         self.spend(1 + bytes / BYTES_OF_STEP)
     }
 
-    /// Called before the work allocates and fills so many bytes.
+    /// Called before the work allocates and fills so many bytes at once.
     pub fn allocate(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.read(bytes)?;
-        self.used_memory += bytes;
-        if self.used_memory > self.granted_memory {
-            self.request(Need::Memory(self.used_memory - self.granted_memory))?;
-            self.granted_memory = self.used_memory;
-        }
-        Ok(())
-    }
-
-    /// Runs `work`, which frees all that it allocates. Later work can use that memory again.
-    pub fn with_temporary_memory<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
-        let before = self.used_memory;
-        let result = work(self);
-        self.used_memory = before;
-        result
+        self.request(Need::Memory(bytes))
     }
 
     /// Makes room for `more` items.

@@ -89,6 +89,7 @@ impl Fragment<'_> {
     fn end_charge(&self) {
         if let (Some(budget), charged @ 1..) = (self.budget, self.progress.charged.take()) {
             budget.used.fetch_sub(charged, Ordering::Relaxed);
+            aryavarth_heap::adopt(charged);
         }
     }
 
@@ -212,8 +213,11 @@ impl<'a> Reply<'a> {
             }
             self.charged += growth;
             self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
+            // Otherwise the measured memory of the command would count it again.
+            aryavarth_heap::exempt(|| self.out.reserve_exact(more));
+        } else {
+            self.out.reserve_exact(more);
         }
-        self.out.reserve_exact(more);
         true
     }
 

@@ -15,46 +15,39 @@ pub enum Wanted<'a> {
     Fields(&'a [&'a [u8]]),
 }
 
-pub trait Host {
+/// Limits the memory of a search, or of the indexing of one key. The caller measures that memory.
+pub trait Memory {
+    /// Fails unless there is room for all that the work has allocated, and for `bytes` that it allocates
+    /// next. After a failure, each later call fails too.
+    fn reserve(&self, bytes: usize) -> Result<()>;
+}
+
+pub trait Host: Memory {
     /// The content of a key at the moment that the index shows.
     fn read(&self, key: &[u8], wanted: Wanted<'_>) -> Result<Option<Content>>;
 
     /// Announces reads, so that the disk can do them at the same time.
     fn fetch(&self, _keys: &[&[u8]], _wanted: Wanted<'_>) {}
 
-    /// Called before the search uses so many further bytes. They count until it ends.
-    fn charge(&self, bytes: usize) -> Result<()>;
-
-    /// Fails if the search must end, as after its timeout.
+    /// Fails if the search must end, as after its timeout, or for lack of memory.
     fn check(&self) -> Result<()>;
 }
 
-/// Counts the memory and the work of one search.
+/// Counts the work of one search. Each count also checks its memory.
 pub(crate) struct Budget<'h> {
     pub host: &'h dyn Host,
-    /// Bytes that were charged, and are free again.
-    spare: Cell<usize>,
     work: Cell<usize>,
 }
 
 impl<'h> Budget<'h> {
     pub fn new(host: &'h dyn Host) -> Budget<'h> {
-        Budget { host, spare: Cell::new(0), work: Cell::new(0) }
-    }
-
-    pub fn charge(&self, bytes: usize) -> Result<()> {
-        let spare = self.spare.replace(self.spare.get().saturating_sub(bytes));
-        if bytes > spare { self.host.charge(bytes - spare) } else { Ok(()) }
-    }
-
-    pub fn release(&self, bytes: usize) {
-        self.spare.set(self.spare.get() + bytes);
+        Budget { host, work: Cell::new(0) }
     }
 
     pub fn work(&self, units: usize) -> Result<()> {
         self.work.set(self.work.get() + units);
         if self.work.get() < CHECK_INTERVAL {
-            return Ok(());
+            return self.host.reserve(0);
         }
         self.work.set(0);
         self.host.check()

@@ -1,26 +1,28 @@
 //! Turns the content of a key into the values of the fields of a schema.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
-use aryavarth_json::{Budget, Value as Json};
+use aryavarth_json::{Budget, Need, Value as Json};
 use aryavarth_values::geo::Point;
 
-use crate::error::quoted;
+use crate::budget::Memory;
+use crate::error::{SearchError, quoted};
 use crate::row::{Row, Value};
 use crate::schema::{Field, FieldKind, Flag, Schema, Selector, Source, VectorField};
+use crate::term_list::TermList;
 use crate::text::{self, Language, lower_case};
 use crate::words::parse_number;
 
-/// Maximum length of a word or a tag, in bytes. Patterns are compared with each.
-const LONGEST_TERM: usize = 1 << 20;
-/// Maximum length of all indexed values of a key, in bytes. Indexing needs many times as much memory, and
+/// Maximum length of all indexed values of a key, in bytes. No search runs while a key is indexed, and
 /// many fields can have the same value.
 const MAX_INDEXED: usize = 16 << 20;
 /// By how many bytes the matches of a path may be longer than their document.
 const MAX_REPEATED: usize = 16 << 20;
 /// Maximum memory of a parsed JSON document, in bytes.
 const LARGEST_TREE: usize = 256 << 20;
+/// Up to this length in bytes, the tree of a document takes less than 2 MiB, and is measured afterwards.
+const SHORT_DOCUMENT: usize = 8 << 10;
 /// The steps that the paths in a document may take: so many, and some more for each byte.
 const FREE_STEPS: usize = 1_000_000;
 const STEPS_OF_BYTE: usize = 16;
@@ -53,7 +55,7 @@ pub struct Stored {
 pub(crate) enum Values {
     Missing,
     /// The words of each text, or a list with the tags.
-    Terms(Vec<Vec<Vec<u8>>>),
+    Terms(Vec<TermList>),
     Numbers(Vec<f64>),
     Points(Vec<Point>),
     Vectors(Vec<Vec<f32>>),
@@ -78,11 +80,12 @@ pub(crate) enum JsonForm {
 }
 
 /// A content whose JSON is parsed when a path needs it.
-pub(crate) struct Opened {
+pub(crate) struct Opened<'m> {
     pub content: Content,
     parsed: OnceCell<Extracted<Json>>,
     /// What is left for all paths in this document. A search cannot end within one.
-    steps: RefCell<Budget<'static>>,
+    steps: Cell<usize>,
+    memory: &'m dyn Memory,
     /// Why a path could not be followed, so that a value is missing.
     pub failure: OnceCell<String>,
 }
@@ -93,11 +96,15 @@ impl Content {
     }
 }
 
-impl Opened {
-    pub fn new(content: Content) -> Opened {
+impl<'m> Opened<'m> {
+    pub fn new(content: Content, memory: &'m dyn Memory) -> Opened<'m> {
         let length = if let Content::Json(text) = &content { text.len() } else { 0 };
-        let steps = RefCell::new(Budget::of_steps(FREE_STEPS + STEPS_OF_BYTE * length));
-        Opened { content, parsed: OnceCell::new(), steps, failure: OnceCell::new() }
+        let steps = Cell::new(FREE_STEPS + STEPS_OF_BYTE * length);
+        Opened { content, parsed: OnceCell::new(), steps, memory, failure: OnceCell::new() }
+    }
+
+    fn reserve(&self, bytes: usize) -> Extracted<()> {
+        Ok(self.memory.reserve(bytes)?)
     }
 
     fn field(&self, selector: &Selector) -> Option<&[u8]> {
@@ -110,14 +117,20 @@ impl Opened {
             return Ok(Vec::new());
         };
         let root = self.parsed.get_or_init(|| {
-            // A value takes fewer than 256 bytes for each byte of its text.
-            if text.len() > LARGEST_TREE / 256 {
-                check_length(aryavarth_json::parsed_size(text), LARGEST_TREE)?;
+            if text.len() > SHORT_DOCUMENT {
+                let size = aryavarth_json::parsed_size(text);
+                check_length(size, LARGEST_TREE).and_then(|()| self.reserve(size))?;
             }
             aryavarth_json::parse(text).map_err(|error| error.to_string())
         });
         let matches = root.as_ref().map_err(String::clone).and_then(|root| {
-            let found = path.select_within(root, &mut self.steps.borrow_mut());
+            let mut grant = |need| match need {
+                Need::Time => true,
+                Need::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
+            };
+            let mut budget = Budget::new(&mut grant).with_steps_left(self.steps.get());
+            let found = path.select_within(root, &mut budget);
+            self.steps.set(budget.steps_left());
             found.map_err(|error| error.to_string())
         });
         matches.inspect_err(|why| _ = self.failure.set(why.clone()))
@@ -130,7 +143,7 @@ impl Opened {
         for (number, found) in matches.iter().enumerate() {
             list.extend((number > 0).then_some(','));
             list += &aryavarth_json::to_text(found);
-            let checked = check_length(list.len(), whole + MAX_REPEATED);
+            let checked = check_length(list.len(), whole + MAX_REPEATED).and(self.reserve(0));
             checked.map_err(|why| self.failure.set(why)).ok()?;
         }
         Some(list + "]")
@@ -161,7 +174,7 @@ impl Opened {
     }
 
     /// The texts, tags, numbers or places of a field. `None` if the document lacks the field.
-    fn scalars(&self, field: &Field, length: &mut Length) -> Extracted<Option<Vec<Vec<u8>>>> {
+    fn scalars(&self, field: &Field, length: &mut Length<'_>) -> Extracted<Option<Vec<Vec<u8>>>> {
         if let Some(value) = self.field(&field.selector) {
             length.add(value.len())?;
             return Ok(Some(vec![value.to_vec()]));
@@ -202,6 +215,7 @@ impl Opened {
         let matches = self.matches(selector)?;
         check_length(matches.len() * field.shape.dimensions * 4, MAX_INDEXED)?;
         let vector = |found: &&Json| {
+            self.reserve(0)?;
             let items =
                 found.as_array().map(|items| items.iter().map(|it| Some(it.as_f64()? as f32)));
             let numbers = items.and_then(Iterator::collect);
@@ -216,40 +230,71 @@ impl Opened {
     }
 }
 
-/// The length of the values of a key so far, in bytes.
-#[derive(Default)]
-struct Length(usize);
+impl From<SearchError> for String {
+    fn from(error: SearchError) -> String {
+        error.to_string()
+    }
+}
 
-impl Length {
+/// The length of the values of a key so far.
+struct Length<'m> {
+    bytes: usize,
+    memory: &'m dyn Memory,
+}
+
+impl Length<'_> {
+    /// Counts a value, and checks that there is memory for a copy.
     fn add(&mut self, bytes: usize) -> Extracted<()> {
-        self.0 += bytes;
-        match self.0 > MAX_INDEXED {
+        self.bytes += bytes;
+        match self.bytes > MAX_INDEXED {
             true => Err(format!("the indexed values have more than {MAX_INDEXED} bytes")),
-            false => Ok(()),
+            false => Ok(self.memory.reserve(bytes)?),
         }
     }
 }
 
+impl Schema {
+    /// Whether searches of an index with this schema can find a key.
+    pub fn indexes(&self, key: &[u8], stored: Stored, memory: &dyn Memory) -> bool {
+        matches!(Document::of_content(self, key, stored.content, memory), Ok(Some(_)))
+    }
+}
+
 impl Document {
+    /// As [`of`](Document::of), for the content of a [`Stored`] key.
+    pub fn of_content(
+        schema: &Schema,
+        key: &[u8],
+        content: Option<Content>,
+        memory: &dyn Memory,
+    ) -> Extracted<Option<Document>> {
+        let content = content.ok_or_else(|| "the key is too large".to_owned());
+        let document = content.and_then(|it| Document::of(schema, key, &Opened::new(it, memory)));
+        // A refusal may look like a missing value, or like a filter that is false.
+        memory.reserve(0)?;
+        document
+    }
+
     /// `None` if the filter of the schema leaves the key out.
-    pub fn of(schema: &Schema, key: &[u8], opened: &Opened) -> Extracted<Option<Document>> {
+    pub fn of(schema: &Schema, key: &[u8], opened: &Opened<'_>) -> Extracted<Option<Document>> {
+        let memory = opened.memory;
         if let Some((_, filter)) = &schema.filter {
-            let (mut row, mut length) = (Row::default(), Length::default());
+            let (mut row, mut length) = (Row::default(), Length { bytes: 0, memory });
             for name in BTreeSet::from_iter(filter.properties()) {
                 let value = schema.selector(name).and_then(|it| opened.value(&it, JsonForm::First));
                 length.add(value.as_ref().map_or(0, Value::memory))?;
                 row.fields.push((name.to_vec(), value.unwrap_or_default()));
             }
             row.set(b"__key", Value::Text(key.to_vec()));
-            filter.cost(&row).map_err(|error| error.to_string())?;
-            if !filter.evaluate(&row).is_ok_and(|value| value.is_true()) {
+            filter.cost(&row)?;
+            if !filter.evaluate(&row, memory).is_ok_and(|value| value.is_true()) {
                 return opened.failure.get().cloned().map_or(Ok(None), Err);
             }
         }
         let language = opened.text(schema.language_field.as_ref());
         let score = opened.text(schema.score_field.as_ref()).and_then(|it| parse_number(&it));
         let language = language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language);
-        let mut length = Length::default();
+        let mut length = Length { bytes: 0, memory };
         let fields =
             schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));
         Ok(Some(Document {
@@ -264,8 +309,8 @@ fn extract(
     schema: &Schema,
     field: &Field,
     language: Language,
-    opened: &Opened,
-    length: &mut Length,
+    opened: &Opened<'_>,
+    length: &mut Length<'_>,
 ) -> Extracted<(Values, Option<Vec<u8>>)> {
     if let FieldKind::Vector(vector) = &field.kind {
         let vectors = opened.vectors(&field.selector, vector)?;
@@ -287,13 +332,17 @@ fn extract(
             let parts = texts.flat_map(|text| text.split(|byte| Some(*byte) == separator));
             let kept = parts.map(<[u8]>::trim_ascii);
             let kept = kept.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
-            Values::Terms(vec![kept.map(|tag| tag_of(field, tag.to_vec())).collect()])
+            let tags = kept.map(|tag| tag_of(field, tag.to_vec()));
+            Values::Terms(vec![TermList::of(tags, opened.memory)?])
         }
-        _ => Values::Terms(texts.map(|text| words(schema, field, language, text)).collect()),
+        _ => {
+            let list = |text| {
+                opened.memory.reserve(0)?;
+                TermList::of(words(schema, field, language, text), opened.memory)
+            };
+            Values::Terms(texts.map(list).collect::<crate::Result<_>>()?)
+        }
     };
-    if let Values::Terms(lists) = &values {
-        lists.iter().flatten().try_for_each(|term| check_length(term.len(), LONGEST_TERM))?;
-    }
     Ok((values, sort_key))
 }
 
@@ -302,11 +351,14 @@ pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
     if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
 }
 
-fn words(schema: &Schema, field: &Field, language: Language, text: &[u8]) -> Vec<Vec<u8>> {
-    if text.is_empty() && field.has(Flag::IndexEmpty) {
-        return vec![Vec::new()];
-    }
-    text::words(text, language).filter(|word| !schema.stop_words.contains(word)).collect()
+fn words(
+    schema: &Schema,
+    field: &Field,
+    language: Language,
+    text: &[u8],
+) -> impl Iterator<Item = Vec<u8>> {
+    let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Vec::new);
+    text::words(text, language).filter(|word| !schema.stop_words.contains(word)).chain(empty)
 }
 
 fn number(text: &[u8]) -> Extracted<f64> {

@@ -1,22 +1,42 @@
 //! The reply of `FT.INFO`. Clients read it by position, so it begins as that of Redis.
 
+use std::sync::Arc;
+
 use aryavarth_resp::{Protocol, Reply, Value};
 
-use crate::index::{Counts, Index};
+use crate::index::{Counts, Index, SavedGraphs};
 use crate::schema::{Field, FieldKind, Schema, Source};
 
 type Pairs = Vec<(&'static str, Value)>;
 
 /// In a cluster, `counts` are those of all shards. The sizes are those of `index`.
 pub fn write_info(name: &[u8], index: &Index, counts: Counts, reply: &mut Reply<'_>) {
+    write(&map(describe(name, (index, counts), 1.0, reply.protocol())), reply);
+}
+
+/// For an index that is empty for lack of memory. `why` is shown as its last error.
+pub fn write_info_of_empty(name: &[u8], schema: &Arc<Schema>, why: &str, reply: &mut Reply<'_>) {
+    let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
+    index.note_failure(b"N/A", why);
+    write(&map(describe(name, (&index, Counts::default()), 0.0, reply.protocol())), reply);
+}
+
+/// `indexed` is the share of the keys that were read.
+fn describe(
+    name: &[u8],
+    (index, counts): (&Index, Counts),
+    indexed: f64,
+    protocol: Protocol,
+) -> Pairs {
     let (schema, statistics) = (index.schema(), index.statistics());
     let count = |number: usize| Value::Integer(number as i64);
     let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
-    let other_bytes = index.memory() - statistics.vector_bytes - statistics.document_bytes;
+    let other_bytes =
+        index.memory().saturating_sub(statistics.vector_bytes + statistics.document_bytes);
     let average = statistics.records as f64 / statistics.documents.max(1) as f64;
     let (failed_key, failure) =
         statistics.last_failure.map_or((&b"N/A"[..], "N/A"), |it| (&it.0, &it.1));
-    let attributes = schema.fields.iter().map(|field| attribute(field, reply.protocol()));
+    let attributes = schema.fields.iter().map(|field| attribute(field, protocol));
     let mut pairs = vec![
         ("index_name", text(name)),
         ("index_options", Value::Array(schema.hints.iter().map(text).collect())),
@@ -48,7 +68,7 @@ pub fn write_info(name: &[u8], index: &Index, counts: Counts, reply: &mut Reply<
         ("hash_indexing_failures", count(counts.failed as usize)),
         // The reply waits until the index is complete.
         ("indexing", count(0)),
-        ("percent_indexed", Value::Double(1.0)),
+        ("percent_indexed", Value::Double(indexed)),
         ("unlinked_vectors", count(statistics.unlinked_vectors)),
         ("gc_stats", map(vec![("bytes_collected", Value::Double(0.0))])),
         ("cursor_stats", map(vec![("index_capacity", count(crate::MAX_CURSORS))])),
@@ -62,7 +82,7 @@ pub fn write_info(name: &[u8], index: &Index, counts: Counts, reply: &mut Reply<
         ("last indexing error key", Value::Bulk(failed_key.to_vec())),
     ];
     pairs.push(("Index Errors", map(errors)));
-    write(&map(pairs), reply);
+    pairs
 }
 
 fn definition(schema: &Schema) -> Pairs {

@@ -26,17 +26,18 @@ mod reply;
 mod request;
 mod row;
 mod schema;
+mod term_list;
 #[cfg(test)]
 mod tests;
 mod text;
 mod words;
 
-pub use self::budget::{Host, Wanted};
+pub use self::budget::{Host, Memory, Wanted};
 pub use self::definition::Definition;
 pub use self::document::{Content, Stored};
 pub use self::error::{Result, SearchError};
 pub use self::index::{Counts, Index, SavedGraphs};
-pub use self::info::write_info;
+pub use self::info::{write_info, write_info_of_empty};
 pub use self::reply::{write_field_list, write_rows, write_search};
 pub use self::request::{Cursor, Defaults, Kind, Listing, Part, Request};
 pub use self::row::{Found, Rank, Row, Value};

@@ -47,16 +47,16 @@ impl Model<'_> {
         &self.document.fields[field].0
     }
 
-    fn texts(&self) -> impl Iterator<Item = (FieldNumber, &Vec<Vec<u8>>)> {
+    fn texts(&self) -> impl Iterator<Item = (FieldNumber, Vec<&[u8]>)> {
         (0..self.schema.fields.len()).flat_map(|field| {
             let texts =
                 if let Values::Terms(texts) = self.values(field) { &texts[..] } else { &[] };
-            texts.iter().map(move |text| (field, text))
+            texts.iter().map(move |text| (field, text.iter().collect()))
         })
     }
 
     fn terms(&self) -> impl Iterator<Item = (FieldNumber, &[u8])> {
-        self.texts().flat_map(|(field, text)| text.iter().map(move |term| (field, &**term)))
+        self.texts().flat_map(|(field, text)| text.into_iter().map(move |term| (field, term)))
     }
 
     /// Whether a term of the document is what a word, or a union of words, asks for.
@@ -102,14 +102,14 @@ impl Model<'_> {
         if proximity == Proximity::ANY || words.len() < 2 {
             return true;
         }
-        let mut all: Vec<Option<(FieldNumber, &Vec<u8>)>> = Vec::new();
+        let mut all: Vec<Option<(FieldNumber, &[u8])>> = Vec::new();
         let mut choices = vec![Vec::new()];
         for (field, text) in self.texts().filter(|it| self.schema.fields[it.0].is_text()) {
             // Positions continue into the next field. The texts of one field are far apart.
             if all.iter().flatten().any(|(earlier, _)| *earlier == field) {
                 all.extend([None; 100]);
             }
-            all.extend(text.iter().map(|term| Some((field, term))));
+            all.extend(text.into_iter().map(|term| Some((field, term))));
         }
         for word in &words {
             let is_word = |at: &usize| all[*at].is_some_and(|it| self.is_term(word, it.0, it.1));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, ReplyDecoder};
 use fastrand::Rng;
 
+use crate::budget::Memory;
 use crate::document::{Document, Opened};
 use crate::model::Model;
 use crate::*;
@@ -21,13 +22,15 @@ const DEFAULTS: Defaults = Defaults { dialect: 2, timeout: 0 };
 #[derive(Default)]
 struct Keys(BTreeMap<Vec<u8>, Content>);
 
+impl Memory for Keys {
+    fn reserve(&self, _: usize) -> Result<()> {
+        Ok(())
+    }
+}
+
 impl Host for Keys {
     fn read(&self, key: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
         Ok(self.0.get(key).cloned())
-    }
-
-    fn charge(&self, _: usize) -> Result<()> {
-        Ok(())
     }
 
     fn check(&self) -> Result<()> {
@@ -127,14 +130,16 @@ fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> R
     let start = [query.as_bytes(), b"PARAMS", b"2", b"x", vector];
     let words = OwnedRequest::of(start.into_iter().chain(options.split(' ').map(str::as_bytes)));
     let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
-    parse(schema, words.args(), DEFAULTS).unwrap_or_else(|error| panic!("{query}: {error}"))
+    parse(schema, words.args(), DEFAULTS, &Keys::default())
+        .unwrap_or_else(|error| panic!("{query}: {error}"))
 }
 
 /// The keys that the model finds, sorted.
 fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
     let (schema, mut found) = (&*request.schema, Vec::new());
     for (key, content) in &keys.0 {
-        let Ok(Some(document)) = &Document::of(schema, key, &Opened::new(content.clone())) else {
+        let Ok(Some(document)) = &Document::of(schema, key, &Opened::new(content.clone(), keys))
+        else {
             continue;
         };
         let model = Model { schema, document };
@@ -210,12 +215,13 @@ fn the_index_answers_as_the_model_does() {
                     deadline: None,
                     slot,
                 }),
+                &keys,
             );
             index.work();
             hits += if order % 4 == 0 { check(random, &index, &keys) } else { 0 };
         }
         assert!(hits > 500, "the queries find too little to show anything: {hits}");
-        keys.0.keys().for_each(|key| index.set(key, None));
+        keys.0.keys().for_each(|key| index.set(key, None, &keys));
         assert_eq!(
             (index.statistics().terms, index.counts(Part::Whole)),
             (empty, Counts::default())
@@ -233,6 +239,7 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
         index.set(
             &[slot as u8],
             Some(Stored { content: Some(content), order: 0, deadline: None, slot }),
+            &keys,
         );
     }
     index.end_loading();
@@ -249,7 +256,7 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
             if round % 4 == 0 { (&b"*"[..], &*text) } else { (&*text, &b"1"[..]) };
         let words = OwnedRequest::of([query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied]);
         let defaults = Defaults { dialect: random.u32(1..3), timeout: 0 };
-        if let Ok(request) = Request::aggregate(index.schema(), words.args(), defaults) {
+        if let Ok(request) = Request::aggregate(index.schema(), words.args(), defaults, &keys) {
             let _ = index.search(&request, Part::Whole, &keys);
         }
     }

@@ -21,6 +21,7 @@ use aryavarth_exit::failure::{
     Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
 };
 use aryavarth_exit::logical_backup;
+use aryavarth_heap::CountingAllocator;
 use aryavarth_os::crashes::log_crashes;
 use aryavarth_os::panics::end_process_on_panic;
 use aryavarth_os::signals::{self, Signal};
@@ -34,6 +35,10 @@ use clap::{Arg, ArgAction, FromArgMatches};
 /// Termination signals within this time count as one: a parent process may pass on a signal that
 /// the terminal has sent already.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
+
+/// Measures the memory of requests and indexes. Without it, only single large allocations are limited.
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 #[path = "main/archive.rs"]
 mod archive;

@@ -16,13 +16,17 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
         "connections",
         "acl cluster data engine mio os replication resp settings topology values write-path",
     ),
-    ("data", "acl containment engine cluster replication resp settings topology values write-path"),
+    (
+        "data",
+        "acl containment engine cluster heap replication resp settings topology values write-path",
+    ),
     ("exit", "engine"),
     (
         "indexer",
-        "acl cluster containment data engine resp search settings topology values write-path",
+        "acl cluster containment data engine heap resp search settings topology values write-path",
     ),
-    ("search", "containment json resp values vectors"),
+    ("search", "containment heap json resp values vectors"),
+    ("resp", "heap"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
     ("object-storage", "backup object_store"),
@@ -33,7 +37,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "server",
         "acl backup client commands connections data engine exit mio cluster object-storage os \
-         replication resp lua settings topology values write-path indexer json search containment",
+         replication resp lua settings topology values write-path heap indexer json search containment",
     ),
     ("settings", "engine resp topology"),
     ("sim", "cluster engine replication server settings testkit topology values"),

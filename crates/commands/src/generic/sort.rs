@@ -13,7 +13,6 @@ use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::batch_limits::TOO_MUCH;
 use aryavarth_data::handles::context::Mode;
-use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_data::handles::sequence;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_values::list::{End, List};
@@ -212,10 +211,8 @@ fn sort_elements(
     for element in elements {
         let weight = match by {
             Some(pattern) => follow(cx, pattern, &element)?,
-            None => Some(element.clone()),
+            None => cx.check_memory().map(|()| Some(element.clone()))?,
         };
-        // Many elements may lead to the same long value.
-        cx.charge(weight.as_ref().map_or(0, Vec::len))?;
         weighted.push((weight, element));
     }
     let ordered = |ordering: std::cmp::Ordering| match options.order {
@@ -318,7 +315,6 @@ fn store(
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }
-            cx.charge(value.len() + OVERHEAD)?;
             values.push(value);
         }
     }

@@ -38,7 +38,7 @@ impl From<JsonError> for Failure {
     }
 }
 
-/// Runs `work` with a budget that charges the memory of clients, and moves long work to another thread.
+/// Runs `work` with a budget that checks the memory of the command, and moves long work to another thread.
 /// A panic in it is an error.
 pub(super) fn counted<R>(
     cx: &mut Context<'_, '_>,
@@ -48,7 +48,7 @@ pub(super) fn counted<R>(
     let mut grant = |need| {
         let granted = uncontained(|| match need {
             Need::Time => cx.work().expect_much(),
-            Need::Memory(bytes) => cx.charge(bytes),
+            Need::Memory(bytes) => cx.reserve(bytes),
         });
         granted.map_err(|error| refusal = Some(error)).is_ok()
     };

@@ -38,8 +38,6 @@ pub(super) fn mget(
 ) -> CommandResult {
     let (keys, path) = args.from(1).split_at(args.len() - 2);
     let (mut documents, mut length) = (Vec::new(), 0);
-    cx.charge(keys.len() * size_of::<Option<Json>>())?;
-    documents.reserve_exact(keys.len());
     for key in keys.iter() {
         let found = match cx.value::<Json>(key) {
             Err(error) if error.is_wrong_type() => None,
@@ -53,9 +51,8 @@ pub(super) fn mget(
         let path = document::path(path.get(0), budget)?;
         reply.array(documents.len());
         for found in documents {
-            let text = budget.with_temporary_memory(|budget| {
-                found.map_or(Ok(None), |it| of_path(it, &path, Layout::default(), budget))
-            })?;
+            let text =
+                found.map_or(Ok(None), |it| of_path(it, &path, Layout::default(), budget))?;
             reply.bulk_or_null(text.as_deref());
         }
         Ok(())

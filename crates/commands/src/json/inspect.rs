@@ -199,9 +199,7 @@ pub(super) fn memory(
 ) -> CommandResult {
     at_most(cx, args, 4)?;
     let show = |value: &Value, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
-        reply.count(
-            budget.with_temporary_memory(|budget| aryavarth_json::print(value, budget))?.len(),
-        );
+        reply.count(aryavarth_json::print(value, budget)?.len());
         Ok(Some(()))
     };
     inspect(cx, args.from(2), reply, show, |lack, path, reply| {

@@ -12,8 +12,6 @@ use aryavarth_values::json::Json;
 use super::document::{self, Failure, at_most, counted, open, save};
 
 const NOT_AT_ROOT: CommandError = CommandError::text("ERR new objects must be created at the root");
-/// Memory of a key of `JSON.MSET` besides its document, in bytes.
-const KEY_OVERHEAD: usize = 256;
 
 /// `JSON.SET key path value [NX | XX]`
 pub(super) fn set(
@@ -104,7 +102,6 @@ pub(super) fn mset(
     let (mut drafts, mut places, mut length) = (Vec::new(), HashMap::new(), 0);
     for key in args.from(1).iter().step_by(3) {
         if *places.entry(key).or_insert(drafts.len()) == drafts.len() {
-            cx.charge(KEY_OVERHEAD)?;
             let text = open(cx, key)?.0.map(|Json(text)| text);
             length += text.as_ref().map_or(0, Vec::len);
             cx.work().expect_bytes(length)?;
@@ -114,12 +111,9 @@ pub(super) fn mset(
     counted(cx, |budget| {
         for at in (1..args.len()).step_by(3) {
             let draft = &mut drafts[places[&args[at]]];
-            let new = budget.with_temporary_memory(|budget| {
-                written(draft.text.as_deref(), (&args[at + 1], &args[at + 2]), Write::Set, budget)
-            })?;
+            let new =
+                written(draft.text.as_deref(), (&args[at + 1], &args[at + 2]), Write::Set, budget)?;
             if let Some(text) = new {
-                let before = draft.text.as_ref().map_or(0, Vec::capacity);
-                budget.allocate(text.capacity().saturating_sub(before))?;
                 (draft.text, draft.is_changed) = (Some(text), true);
             }
         }

@@ -82,10 +82,10 @@ impl<'a> Producer<'a> {
     ) -> Result<Message, CommandError> {
         let Some(name) = self.message else {
             cx.work().expect_bytes(fields.iter().map(|field| field.len()).sum())?;
-            cx.charge(self.name.len())?;
+            cx.reserve(self.name.len())?;
             return Ok(Message::of_content(self.name, fields));
         };
-        cx.charge(self.name.len() + name.len())?;
+        cx.reserve(self.name.len() + name.len())?;
         Ok(Message { producer: self.name.to_vec(), name: name.to_vec() })
     }
 }
@@ -129,7 +129,7 @@ fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, Comma
 /// `XIDMPRECORD key producer message id`
 fn xidmprecord(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let id = StreamId::parse(&args[4], 0).map_err(CommandError::because)?;
-    cx.charge(args[2].len() + args[3].len())?;
+    cx.reserve(args[2].len() + args[3].len())?;
     let message = || match (&args[2], &args[3]) {
         ([], _) => Err(CommandError::text("ERR producer ID must be non-empty")),
         (_, []) => Err(CommandError::text("ERR idempotent ID must be non-empty")),

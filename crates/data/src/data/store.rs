@@ -74,7 +74,8 @@ impl Data {
 
     /// Brings the records that a command has missed into memory. Blocks.
     pub fn fetch(&self, misses: Misses) {
-        self.store.fetch(misses);
+        // The record cache has a budget of its own.
+        aryavarth_heap::exempt(|| self.store.fetch(misses));
     }
 
     /// The same for several commands, with direct reads. What remains needs [`Data::fetch`].

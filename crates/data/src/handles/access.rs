@@ -15,7 +15,7 @@ use super::work::{ElementReads, Thread};
 use crate::Lookups;
 use crate::Sender;
 use crate::error::CommandError;
-use crate::memory::Charge;
+use crate::memory::Metered;
 
 /// The replica from which a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,8 +75,8 @@ pub struct DataAccess<'s> {
     pub(crate) known_ranks: KnownRanks,
     /// The rank of the start of the range whose elements a command last counted.
     pub(crate) known_start: KnownRank,
-    /// Memory for what the current command copies out of the store.
-    pub copies: Charge<'s>,
+    /// The memory of the current command.
+    pub memory: Metered<'s>,
     /// Why a write of the current command was left out.
     pub(crate) refused_write: Option<CommandError>,
     /// The described change that the current command is writing.
@@ -123,7 +123,7 @@ impl<'s> DataAccess<'s> {
             thread: Thread::Worker,
             known_ranks: KnownRanks::default(),
             known_start: KnownRank::default(),
-            copies: data.charge(sender),
+            memory: data.metered(sender),
             refused_write: None,
             change: None,
             #[cfg(any(test, feature = "simulation"))]

@@ -105,9 +105,11 @@ impl Collections<'_, '_, '_> {
         &mut self,
         key: &[u8],
     ) -> Result<Found<Stored<C>>, CommandError> {
-        let found = self.cx.with_charge(|cx, charge| {
+        let found = self.cx.with_memory(|cx, memory| {
             cx.collections().find_collection(key, C::TYPE, |entry| {
-                charge.take(entry.value.len()).then(|| (C::decode(entry.value), entry.expires_at))
+                memory
+                    .reserve(entry.value.len())
+                    .then(|| (C::decode(entry.value), entry.expires_at))
             })
         })?;
         Ok(match found {
@@ -180,7 +182,7 @@ impl Collections<'_, '_, '_> {
         let header = Header::of_root(&value.bytes).ok_or(MALFORMED)?;
         // Most chunks may be missing. The copies are the packed value, the unpacked one and the payload.
         self.cx.work().expect_bytes(header.body_length)?;
-        if !self.cx.access.copies.take(3 * header.body_length) {
+        if !self.cx.access.memory.reserve(3 * header.body_length) {
             return Err(NO_MEMORY);
         }
         let chunks = Elements::in_parts(self.cx, root.id, module::CHUNKS).all()?;
@@ -198,7 +200,7 @@ impl Collections<'_, '_, '_> {
             let last = elements.last().cloned().and_then(Chunks::ending_with);
             let length = last.map_or(0, |chunks| chunks.length());
             self.cx.work().expect_bytes(length)?;
-            self.cx.charge(length)?;
+            self.cx.reserve(length)?;
         }
         let bytes = types::gather(value_type, &mut elements.into_iter()).ok_or(MALFORMED)?;
         Ok(Value { bytes, tag: value_type.tag(), expires_at })

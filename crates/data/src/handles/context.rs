@@ -20,6 +20,7 @@ use aryavarth::{
 use aryavarth_acl::Opening;
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_heap::Exemption;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, NodeId};
@@ -31,7 +32,7 @@ use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, State};
 use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
-use super::copies::{LONG_WRITE, copy};
+use super::copies::{SHORT_REQUEST, copy};
 use super::hash::HashAt;
 use super::key::KeyAt;
 use super::list::ListAt;
@@ -229,8 +230,8 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     pub fn begin(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
-        self.access.copies.end();
-        match self.spec.may_write() && args.bytes() > LONG_WRITE {
+        self.access.memory.restart();
+        match self.spec.may_write() && args.bytes() > SHORT_REQUEST {
             true => self.charge_request(args),
             false => Ok(()),
         }
@@ -477,10 +478,14 @@ impl<'c, 's> Context<'c, 's> {
                 return Ok(answer);
             }
         }
+        // A lookup may fill the record cache, which has a budget of its own.
+        let exemption = Exemption::begin();
+        let take = |entry: EntryRef<'_>| exemption.except(|| take(entry));
         let found = match &self.access.snapshot {
             None => self.access.attempt.waiting().during(|| self.access.reader.read(key, take)),
             Some(snapshot) => snapshot.read_entry(self.access.keyspace, key, take),
         };
+        drop(exemption);
         found.map(Option::flatten).map_err(|error| {
             if let Some(cluster) = &self.access.data.cluster {
                 cluster.note_failed_read(&error);
@@ -512,7 +517,7 @@ impl<'c, 's> Context<'c, 's> {
     /// root, which can be moved to another key but not copied. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
-        self.with_charge(|cx, charge| cx.read(key, |entry| copy(entry, charge)))?.transpose()
+        self.with_memory(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
     }
 
     pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {

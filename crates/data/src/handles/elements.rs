@@ -23,7 +23,7 @@ mod walk;
 use std::ops::Bound;
 
 use aryavarth::{EntryRef, RangeEnd, UnixMillis};
-use aryavarth_values::elements::{CollectionId, Element, ElementRef, MainParts, Part, root};
+use aryavarth_values::elements::{CollectionId, Element, MainParts, Part, root};
 use aryavarth_values::list::End;
 use aryavarth_values::stream::{ElementKey, Stream};
 use aryavarth_values::types::{Collection, ValueType};
@@ -137,13 +137,7 @@ impl<'s> Elements<'_, '_, 's> {
     /// The value of the element with this key.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let value = self.read(key, <[u8]>::to_vec)?;
-        value.iter().try_for_each(|value| self.charge(ElementRef { key, value }))?;
-        Ok(value)
-    }
-
-    /// Called for an element of which the command keeps a copy.
-    pub fn charge(&mut self, element: ElementRef<'_>) -> Result<(), CommandError> {
-        self.cx.charge_element(element.key.len() + element.value.len())
+        self.cx.check_memory().map(|()| value)
     }
 
     /// Calls `take` with the value of the element with this key. `None` if it does not exist. `take`
@@ -332,7 +326,6 @@ impl<'s> Elements<'_, '_, 's> {
     fn collect(&mut self, mut walk: Walk) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
         while let Some(element) = walk.next(self)? {
-            self.charge(element)?;
             found.push(element.to_element());
         }
         Ok(found)

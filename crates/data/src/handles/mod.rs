@@ -24,7 +24,7 @@
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
 //! | `attempt` | runs a request without waiting for the disk, and takes it back after a miss |
 //! | `tally` | counts a request once, however often it runs |
-//! | `copies` | counts what a command copies as memory of clients |
+//! | `copies` | limits the memory of a command |
 //! | `distinct_keys` | the keys of a request without repetitions |
 //! | `waiting`, `awaited_keys` | what a command waits for |
 //!

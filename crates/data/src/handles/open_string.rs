@@ -108,8 +108,8 @@ impl LongString {
 impl OpenString {
     /// The string at `key`; an empty one if the key does not exist.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
-        let found = cx.with_charge(|cx, charge| {
-            cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, charge))
+        let found = cx.with_memory(|cx, memory| {
+            cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, memory))
         })?;
         let (bytes, expires_at) = match found {
             Found::Missing => (Vec::new(), None),

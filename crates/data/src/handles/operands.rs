@@ -86,7 +86,6 @@ impl Operands {
                     None => return Ok(ControlFlow::Continue(())),
                 }
             }
-            cx.charge_element(member.len())?;
             Ok(visit(member, &scores))
         })
     }
@@ -108,7 +107,6 @@ impl Operands {
                     return Ok(ControlFlow::Continue(()));
                 }
             }
-            cx.charge_element(member.len())?;
             Ok(visit(member, score))
         })
     }
@@ -123,10 +121,7 @@ impl Operands {
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
         let set = std::mem::take(&mut self.0[place]);
-        set.each(cx, most, |cx, member, score| {
-            cx.charge_element(member.len())?;
-            Ok(visit(member, score))
-        })
+        set.each(cx, most, |_, member, score| Ok(visit(member, score)))
     }
 
     pub fn len(&self) -> usize {
@@ -146,9 +141,7 @@ impl Operand {
         key: &[u8],
         value_types: [ValueType; N],
     ) -> Result<Operand, CommandError> {
-        let mut bytes = 0;
         let found = cx.collections().find_any_of(key, value_types, |entry| {
-            bytes = entry.value.len();
             if entry.tag == ValueType::Set.tag() {
                 return Set::decode(entry.value).map(Members::Plain);
             }
@@ -166,7 +159,7 @@ impl Operand {
                     Members::Scored(members) => members.len(),
                     Members::Large { .. } => 0,
                 };
-                cx.charge(bytes + length * size_of::<f64>())?;
+                cx.check_memory()?;
                 Operand { members, length }
             }
             Found::Large(root) => {
@@ -197,8 +190,7 @@ impl Operand {
             }
             Members::Large { .. } => {
                 let mut members = Table::default();
-                std::mem::take(self).each(cx, usize::MAX, |cx, member, score| {
-                    cx.charge_element(member.len())?;
+                std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
                     add(&mut members, member, score);
                     Ok(ControlFlow::Continue(()))
                 })?;
@@ -243,7 +235,7 @@ impl Operand {
                 }
             }
         }
-        Ok(())
+        cx.check_elements()
     }
 }
 

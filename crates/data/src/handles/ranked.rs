@@ -84,7 +84,6 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         let (mut found, mut outermost) = (Vec::with_capacity(places.len()), None);
         for _ in places.clone() {
             let element = walk.next(&mut self.elements)?.ok_or(MALFORMED)?;
-            self.elements.charge(element)?;
             let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
             let (key, value) =
                 (self.elements.key(Part::Names, &name_suffix(member)), pack_score(score));

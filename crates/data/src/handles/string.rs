@@ -122,7 +122,7 @@ impl StringAt<'_, '_, '_> {
                 let mut string = OpenString::of_root(self.cx, root)?;
                 let part = part(string.length());
                 self.cx.work().expect_bytes(part.len())?;
-                self.cx.charge(part.len())?;
+                self.cx.reserve(part.len())?;
                 string.load(self.cx, &part)?;
                 Ok(Some(take(&string.read(part))))
             }

@@ -72,7 +72,7 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
         value.cx.work().expect_bytes(bytes.len())?;
         // For the decoded copy.
-        value.cx.charge(bytes.len())?;
+        value.cx.reserve(bytes.len())?;
         let header = if is_root(tag) {
             value.id = CollectionId::of_root(&bytes);
             Header::of_root(&bytes).ok_or(MALFORMED)?
@@ -95,7 +95,7 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
     /// A copy of `length` bytes of the body, which counts as memory of clients.
     pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
         self.cx.work().expect_bytes(length)?;
-        self.cx.charge(length)?;
+        self.cx.reserve(length)?;
         let mut bytes = vec![0; length];
         self.read(at, &mut bytes).map(|()| bytes)
     }
@@ -210,8 +210,8 @@ fn find(
         true => Ok(()),
         false => Err(CommandError::WRONG_TYPE),
     };
-    let found = cx.with_charge(|cx, charge| {
-        cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, charge)))
+    let found = cx.with_memory(|cx, memory| {
+        cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, memory)))
     })?;
     match found.transpose()? {
         Some(root) if is_root(root.tag) => {
@@ -229,7 +229,6 @@ fn load_chunk(
     start: usize,
 ) -> Result<[u8; CHUNK], CommandError> {
     cx.work().count_element()?;
-    cx.charge_element(CHUNK)?;
     let Some(id) = id else { return Ok([0; CHUNK]) };
     let key = id.key(Part::Body, &position_suffix(start as u64));
     let found = Elements::in_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;

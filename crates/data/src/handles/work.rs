@@ -89,11 +89,11 @@ impl Work<'_, '_, '_> {
     /// Called before the command copies so many bytes, and before it writes.
     ///
     /// # Errors
-    /// If they are too many for its worker: it then runs again on another thread. Also if a write
+    /// If they are too many for its worker: it then runs again on another thread. Also if the command
     /// needs more memory than is left for clients.
     #[inline]
     pub fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
-        if bytes < LONG_WRITE { Ok(()) } else { self.expect_many_bytes(bytes) }
+        if bytes < LONG_WRITE { self.cx.check_memory() } else { self.expect_many_bytes(bytes) }
     }
 
     #[cold]
@@ -101,7 +101,7 @@ impl Work<'_, '_, '_> {
         if bytes >= LARGE {
             self.expect_much()?;
         }
-        if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { Ok(()) }
+        if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { self.cx.check_memory() }
     }
 
     /// Called before the command processes the whole record of `key`.
@@ -146,7 +146,7 @@ impl Work<'_, '_, '_> {
         moves_at_once(self.cx.spec, args) && self.is_movable()
     }
 
-    /// Called for each element that a command reads.
+    /// Called for each element that a command reads. Also checks the memory of the command.
     #[inline]
     pub fn count_element(&mut self) -> CommandResult {
         self.expect_elements(1)?;
@@ -155,7 +155,7 @@ impl Work<'_, '_, '_> {
             self.cx.access.reader.interrupted(|| ());
             self.check_client()?;
         }
-        Ok(())
+        self.cx.check_elements()
     }
 
     /// Called before a command writes ahead. A new start on another thread would write all again.

@@ -49,7 +49,7 @@ impl Context<'_, '_> {
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
         // Of a large collection, this is only the root.
-        let found = self.with_charge(|cx, charge| cx.look_up(key, |entry| copy(entry, charge)))?;
+        let found = self.with_memory(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
         let Some(value) = found.transpose()? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::functions::Function;
+use crate::budget::Memory;
 use crate::error::{Result, SearchError, invalid, limit};
 use crate::row::{Row, Value};
 use crate::text::is_word_byte;
@@ -71,23 +72,23 @@ impl Expression {
         limit(bytes, MAX_INPUT, "bytes that an expression reads").map(|()| count + bytes / 256)
     }
 
-    pub fn evaluate(&self, row: &Row) -> Result<Value> {
-        self.value(row).map(Cow::into_owned)
+    pub fn evaluate(&self, row: &Row, memory: &dyn Memory) -> Result<Value> {
+        self.value(row, memory).map(Cow::into_owned)
     }
 
-    pub(super) fn value<'v>(&'v self, row: &'v Row) -> Result<Cow<'v, Value>> {
+    pub(super) fn value<'v>(&'v self, row: &'v Row, memory: &dyn Memory) -> Result<Cow<'v, Value>> {
         let value = match self {
             Expression::Constant(value) => return Ok(Cow::Borrowed(value)),
             Expression::Property(name) => return Ok(Cow::Borrowed(row.get(name))),
-            Expression::Not(operand) => truth(!operand.value(row)?.is_true()),
-            Expression::Call(function, arguments) => function.call(arguments, row)?,
+            Expression::Not(operand) => truth(!operand.value(row, memory)?.is_true()),
+            Expression::Call(function, arguments) => function.call(arguments, row, memory)?,
             Expression::Chain(first, others) => {
-                let mut left = first.value(row)?;
+                let mut left = first.value(row, memory)?;
                 for (sign, right) in others {
                     left = Cow::Owned(match *sign {
-                        "||" => truth(left.is_true() || right.value(row)?.is_true()),
-                        "&&" => truth(left.is_true() && right.value(row)?.is_true()),
-                        _ => apply(sign, &left, &*right.value(row)?)?,
+                        "||" => truth(left.is_true() || right.value(row, memory)?.is_true()),
+                        "&&" => truth(left.is_true() && right.value(row, memory)?.is_true()),
+                        _ => apply(sign, &left, &*right.value(row, memory)?)?,
                     });
                 }
                 return Ok(left);

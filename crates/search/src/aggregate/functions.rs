@@ -7,6 +7,7 @@ use aryavarth_values::geo::Point;
 
 use super::expression::{Expression, truth};
 use super::time;
+use crate::budget::Memory;
 use crate::document::point;
 use crate::error::{Result, invalid, limit, quoted};
 use crate::row::{Row, Value};
@@ -72,14 +73,15 @@ impl Function {
         Err(invalid(format!("{why} '{}' at offset {offset}", quoted(name))))
     }
 
-    pub fn call(self, arguments: &[Expression], row: &Row) -> Result<Value> {
+    pub fn call(self, arguments: &[Expression], row: &Row, memory: &dyn Memory) -> Result<Value> {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for argument in arguments {
-            let value = argument.value(row)?;
+            let value = argument.value(row, memory)?;
             bytes += value.memory();
             limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
             values.push(value);
         }
+        memory.reserve(0)?;
         Ok((self.0)(&values).unwrap_or_default())
     }
 }

@@ -125,13 +125,11 @@ impl<'p> Pipeline<'p> {
             match step {
                 Step::Apply(expression, name) => {
                     budget.work(expression.cost(&row)?)?;
-                    row.set(name, expression.evaluate(&row)?);
-                    // The row must fit, although it counts only once it is kept.
-                    budget.charge(row.memory()).map(|()| budget.release(row.memory()))?;
+                    row.set(name, expression.evaluate(&row, budget.host)?);
                 }
                 Step::Filter(expression) => {
                     budget.work(expression.cost(&row)?)?;
-                    if !expression.evaluate(&row)?.is_true() {
+                    if !expression.evaluate(&row, budget.host)?.is_true() {
                         return Ok(());
                     }
                 }
@@ -139,19 +137,17 @@ impl<'p> Pipeline<'p> {
                 Step::Limit(_) => return Ok(()),
                 Step::Group(keys, reducers) => return state.group(keys, reducers, &row, budget),
                 Step::Sort(keys, most) => {
-                    budget.charge(row.memory())?;
                     state.rows.push(row);
                     if state.rows.len() / 2 > *most {
-                        state.sort(keys, *most, budget);
+                        state.sort(keys, *most);
                     }
                     return Ok(());
                 }
             }
             state.passed += 1;
         }
-        budget.charge(row.memory())?;
         self.results.push(row);
-        Ok(())
+        budget.work(1)
     }
 
     /// Ends the groups and sorts. `total` is the number of documents that match the query.
@@ -164,11 +160,10 @@ impl<'p> Pipeline<'p> {
                     total = state.groups.len() as u64;
                     state.end_groups(keys, reducers, self.budget)?;
                 }
-                Step::Sort(keys, most) => state.sort(keys, *most, self.budget),
+                Step::Sort(keys, most) => state.sort(keys, *most),
                 Step::Apply(..) | Step::Limit(_) => {}
             }
             for row in state.rows {
-                self.budget.release(row.memory());
                 self.push_from(number + 1, row)?;
             }
         }
@@ -177,14 +172,13 @@ impl<'p> Pipeline<'p> {
 }
 
 impl State {
-    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize, budget: &Budget<'_>) {
+    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize) {
         self.rows.sort_by(|one, other| {
             let mut by_key =
                 keys.iter().map(|(name, it)| it.compare(one.get(name), other.get(name)));
             by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
         });
-        let dropped = self.rows.drain(most.min(self.rows.len())..);
-        budget.release(dropped.map(|row| row.memory()).sum());
+        self.rows.truncate(most);
     }
 
     /// Adds a row to its group. With lists as keys, it belongs to each combination of their items.
@@ -202,23 +196,20 @@ impl State {
         let choices: Vec<&[Value]> = choices.collect();
         let combinations = choices.iter().fold(1_usize, |all, it| all.saturating_mul(it.len()));
         for mut combination in 0..combinations {
-            budget.work(1 + names.len() + reducers.len())?;
+            budget.work(1)?;
             let mut key = Vec::new();
             for items in &choices {
-                budget.charge(items[combination % items.len()].memory())?;
+                budget.work(1)?;
                 key.push(Ordered(items[combination % items.len()].clone()));
                 combination /= items.len();
             }
-            let bytes = key.iter().map(|value| value.0.memory()).sum();
             let number = *self.numbers.entry(key).or_insert(self.groups.len());
             if number == self.groups.len() {
-                budget.charge(size_of::<Row>() + reducers.len() * size_of::<Accumulator>())?;
                 self.groups.push(reducers.iter().map(|_| Accumulator::default()).collect());
-            } else {
-                budget.release(bytes);
             }
             for (reducer, accumulator) in reducers.iter().zip(&mut self.groups[number]) {
-                reducer.add(accumulator, row, budget)?;
+                budget.work(1)?;
+                reducer.add(accumulator, row);
             }
         }
         Ok(())
@@ -230,6 +221,7 @@ impl State {
         reducers: &[Reducer],
         budget: &Budget<'_>,
     ) -> Result<()> {
+        budget.host.reserve(self.groups.len() * size_of::<Row>())?;
         self.rows.resize_with(self.groups.len(), Row::default);
         for (key, number) in std::mem::take(&mut self.numbers) {
             let accumulators = std::mem::take(&mut self.groups[number]);
@@ -238,7 +230,6 @@ impl State {
             let row = &mut self.rows[number];
             let keys = names.iter().zip(key.into_iter().map(|value| value.0));
             keys.chain(results).for_each(|(name, value)| row.set(name, value));
-            budget.charge(row.memory())?;
             budget.work(1 + row.fields.len())?;
         }
         Ok(())

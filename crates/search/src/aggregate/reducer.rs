@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{Ordered, property};
-use crate::budget::Budget;
 use crate::error::{Result, SearchError, invalid, quoted};
 use crate::row::{Direction, Row, Value};
 use crate::words::{Words, bad};
@@ -95,9 +94,8 @@ impl Reducer {
         self.input.iter().chain(by).map(Vec::as_slice)
     }
 
-    pub(super) fn add(&self, all: &mut Accumulator, row: &Row, budget: &Budget<'_>) -> Result<()> {
+    pub(super) fn add(&self, all: &mut Accumulator, row: &Row) {
         let value = self.input.as_ref().map_or(&Value::Null, |name| row.get(name));
-        let kept = |value: &Value| budget.charge(value.memory()).map(|()| value.clone());
         match (&self.function, value.number()) {
             (Function::Count, _) => {}
             (Function::FirstValue(by), _) => {
@@ -108,11 +106,10 @@ impl Reducer {
                     (None, Some(_)) => false,
                 };
                 if is_first {
-                    budget.release(all.values.iter().map(Value::memory).sum());
-                    all.values = vec![kept(value)?, kept(key)?];
+                    all.values = vec![value.clone(), key.clone()];
                 }
             }
-            _ if *value == Value::Null => return Ok(()),
+            _ if *value == Value::Null => return,
             (Function::CountDistinct | Function::ToList, _) => {
                 let items = if let Value::List(items) = value {
                     items
@@ -121,29 +118,28 @@ impl Reducer {
                 };
                 for item in items {
                     let count = all.distinct.len();
-                    if *all.distinct.entry(Ordered(kept(item)?)).or_insert(count) < count {
-                        budget.release(item.memory());
-                    }
+                    all.distinct.entry(Ordered(item.clone())).or_insert(count);
                 }
             }
             // Algorithm R (Vitter, "Random sampling with a reservoir", 1985).
-            (Function::RandomSample(size), _) if all.count < *size => all.values.push(kept(value)?),
+            (Function::RandomSample(size), _) if all.count < *size => {
+                all.values.push(value.clone())
+            }
             (Function::RandomSample(_), _) => {
                 if let Some(replaced) = all.values.get_mut(fastrand::usize(..=all.count)) {
-                    budget.release(std::mem::replace(replaced, kept(value)?).memory());
+                    replaced.clone_from(value);
                 }
             }
-            (_, None) => return Ok(()),
+            (_, None) => return,
             (Function::Min | Function::Max, Some(number)) if all.count == 0 => all.number = number,
             (Function::Min, Some(number)) => all.number = all.number.min(number),
             (Function::Max, Some(number)) => all.number = all.number.max(number),
             (Function::Sum | Function::Average, Some(number)) => all.number += number,
             (Function::Deviation | Function::Quantile(_), Some(number)) => {
-                all.values.push(kept(&Value::Number(number))?);
+                all.values.push(Value::Number(number));
             }
         }
         all.count += 1;
-        Ok(())
     }
 
     pub(super) fn result(&self, all: Accumulator) -> Value {

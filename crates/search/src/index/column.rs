@@ -7,7 +7,9 @@ use roaring::RoaringBitmap;
 use super::documents::Lists;
 use super::sorted::Sorted;
 use super::terms::Terms;
+use crate::budget::Memory;
 use crate::document::Values;
+use crate::error::Result;
 use crate::row::Value;
 use crate::schema::{Field, FieldKind, Flag};
 use crate::text::Language;
@@ -28,7 +30,7 @@ pub(super) enum Postings {
 }
 
 /// The language in which the words of a field have stems, if they do.
-pub(super) fn stemming(field: &Field, language: Language) -> Option<Language> {
+fn stemming(field: &Field, language: Language) -> Option<Language> {
     (field.is_text() && !field.has(Flag::NoStem)).then_some(language)
 }
 
@@ -46,31 +48,46 @@ impl Column {
         Column { present: RoaringBitmap::new(), postings, sort_keys: Lists::default() }
     }
 
+    /// After an error, the document may have some of the values. Setting [`Values::Missing`] never fails.
     pub fn set(
         &mut self,
-        document: u32,
-        key_hash: u64,
-        values: Values,
-        language: Option<Language>,
-    ) {
+        field: &Field,
+        (document, key_hash): (u32, u64),
+        values: &Values,
+        language: Language,
+        memory: &dyn Memory,
+    ) -> Result<()> {
         match values {
             Values::Missing => self.present.remove(document),
             _ => self.present.insert(document),
         };
+        let language = stemming(field, language);
         match (&mut self.postings, values) {
-            (Postings::Terms(all), Values::Terms(texts)) => all.set(document, texts, language),
-            (Postings::Terms(all), _) => all.set(document, Vec::new(), language),
-            (Postings::Numbers(all), Values::Numbers(numbers)) => all.set(document, numbers),
-            (Postings::Numbers(all), _) => all.set(document, Vec::new()),
-            (Postings::Points(all), Values::Points(points)) => all.set(document, points),
-            (Postings::Points(all), _) => all.set(document, Vec::new()),
-            (Postings::Vectors(all), Values::Vectors(new)) => all.set(document, key_hash, &new),
-            (Postings::Vectors(all), _) => all.set(document, key_hash, &[]),
+            (Postings::Terms(all), Values::Terms(texts)) => {
+                all.set(document, texts, language, memory)
+            }
+            (Postings::Terms(all), _) => all.set(document, &[], language, memory),
+            (Postings::Numbers(all), Values::Numbers(numbers)) => {
+                all.set(document, numbers, memory)
+            }
+            (Postings::Numbers(all), _) => all.set(document, &[], memory),
+            (Postings::Points(all), Values::Points(points)) => all.set(document, points, memory),
+            (Postings::Points(all), _) => all.set(document, &[], memory),
+            (Postings::Vectors(all), Values::Vectors(new)) => {
+                // The vectors of a document are added in one call.
+                memory.reserve(new.len() * vector_size(field))?;
+                all.set(document, key_hash, new);
+                Ok(())
+            }
+            (Postings::Vectors(all), _) => {
+                all.set(document, key_hash, &[]);
+                Ok(())
+            }
         }
     }
 
-    pub fn set_sort_key(&mut self, document: u32, text: Option<Vec<u8>>) {
-        self.sort_keys.replace(document, text.unwrap_or_default());
+    pub fn set_sort_key(&mut self, document: u32, text: &[u8]) {
+        self.sort_keys.replace(document, text.to_vec());
     }
 
     /// The first number of a document, or its text if the field is `SORTABLE`.
@@ -95,14 +112,11 @@ impl Column {
     pub fn vectors(&self) -> Option<&VectorIndex> {
         if let Postings::Vectors(vectors) = &self.postings { Some(vectors) } else { None }
     }
+}
 
-    pub fn memory(&self) -> usize {
-        self.sort_keys.memory()
-            + match &self.postings {
-                Postings::Terms(terms) => terms.memory(),
-                Postings::Numbers(numbers) => numbers.memory(),
-                Postings::Points(points) => points.memory(),
-                Postings::Vectors(vectors) => vectors.memory(),
-            }
-    }
+/// An upper estimate for the memory of a vector of a field, in bytes: its code, and its edges.
+fn vector_size(field: &Field) -> usize {
+    let FieldKind::Vector(vector) = field.kind else { return 0 };
+    let edges = vector.shape.graph.map_or(0, |graph| 10 * graph.m.clamp(8, 64));
+    128 + vector.shape.dimensions + edges
 }

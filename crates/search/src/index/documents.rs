@@ -3,17 +3,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Memory of a key besides its bytes and its entry: its allocation, and its place in the map.
-const KEY_OVERHEAD: usize = 64;
-const DEADLINE_BYTES: usize = 24;
-
 #[derive(Default)]
 pub(super) struct Documents {
     numbers: HashMap<Arc<[u8]>, u32>,
     entries: Vec<Entry>,
     free: Vec<u32>,
     deadlines: BTreeSet<(u64, u32)>,
-    key_bytes: usize,
 }
 
 #[derive(Default)]
@@ -55,10 +50,10 @@ impl Documents {
 
     fn add(&mut self, key: &[u8]) -> u32 {
         let number = self.free.pop().unwrap_or_else(|| {
+            make_room(&mut self.entries, 1);
             self.entries.push(Entry::default());
             self.entries.len() as u32 - 1
         });
-        self.key_bytes += key.len() + KEY_OVERHEAD;
         let key: Arc<[u8]> = key.into();
         self.get_mut(number).key = Arc::clone(&key);
         self.numbers.insert(key, number);
@@ -67,7 +62,6 @@ impl Documents {
 
     pub fn remove(&mut self, number: u32) {
         let Entry { key, deadline, .. } = std::mem::take(self.get_mut(number));
-        self.key_bytes -= key.len() + KEY_OVERHEAD;
         self.numbers.remove(&key);
         self.deadlines.remove(&(deadline, number));
         self.free.push(number);
@@ -75,10 +69,6 @@ impl Documents {
 
     pub fn expired(&self, now: u64) -> impl Iterator<Item = &[u8]> {
         self.deadlines.range(..=(now, u32::MAX)).map(|(_, number)| &*self.get(*number).key)
-    }
-
-    pub fn memory(&self) -> usize {
-        self.key_bytes + size_of_val(&*self.entries) + self.deadlines.len() * DEADLINE_BYTES
     }
 }
 
@@ -106,6 +96,8 @@ impl<T> Lists<T> {
             if list.is_empty() {
                 return Box::default();
             }
+            let more = place + 1 - self.lists.len();
+            make_room(&mut self.lists, more);
             self.lists.resize_with(place + 1, Box::default);
         }
         self.values = self.values + list.len() - self.lists[place].len();
@@ -115,9 +107,12 @@ impl<T> Lists<T> {
     pub fn values(&self) -> usize {
         self.values
     }
+}
 
-    /// Each list has a pointer, a length and the header of its allocation.
-    pub fn memory(&self) -> usize {
-        self.lists.len() * 32 + self.values * size_of::<T>()
+/// Grows a table by an eighth if it lacks room for `more` items. If it doubled, the key that fills it
+/// would exceed its memory limit.
+pub(super) fn make_room<T>(table: &mut Vec<T>, more: usize) {
+    if table.capacity() - table.len() < more {
+        table.reserve_exact(more + table.len() / 8);
     }
 }

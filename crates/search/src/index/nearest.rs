@@ -77,7 +77,7 @@ fn candidates<E>(
     let among = Some(among).filter(|among| among.len() < index.indexed.len());
     let is_cancelled = &|| budget.host.check().is_err();
     match search(vectors, &Probe { vector: &to.vector, among, effort: to.effort, is_cancelled }) {
-        Ok(found) => budget.charge(2 * size_of_val(&*found)).map(|()| found),
+        Ok(found) => budget.work(1).map(|()| found),
         Err(_) => budget.host.check().and(Err(SearchError::Timeout)),
     }
 }
@@ -106,7 +106,7 @@ fn read_distance(reader: Reader<'_>, to: &Similarity, document: u32) -> Result<O
 }
 
 /// The distance of the nearest vector of a document, if it has one.
-pub(super) fn distance(schema: &Schema, to: &Similarity, opened: &Opened) -> Option<f64> {
+pub(super) fn distance(schema: &Schema, to: &Similarity, opened: &Opened<'_>) -> Option<f64> {
     let field = &schema.fields[to.field];
     let FieldKind::Vector(kind) = &field.kind else { return None };
     let vectors = opened.vectors(&field.selector, kind).ok()??;

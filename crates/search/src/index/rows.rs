@@ -54,7 +54,7 @@ impl Index {
 /// Number of documents that are fetched from the disk at the same time.
 const FETCHED: usize = 32;
 
-impl Reader<'_> {
+impl<'r> Reader<'r> {
     /// Called before each of many documents is opened, with its place in `all`.
     pub fn fetch_ahead(self, all: &[u32], place: usize, wanted: Option<Wanted<'_>>) {
         if let Some(wanted) = wanted.filter(|_| place.is_multiple_of(FETCHED) && place < all.len())
@@ -66,9 +66,11 @@ impl Reader<'_> {
     }
 
     /// `None` only while all keys are being removed.
-    pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened>> {
-        self.budget.host.check()?;
-        Ok(self.budget.host.read(&self.index.documents.get(document).key, wanted)?.map(Opened::new))
+    pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened<'r>>> {
+        let host = self.budget.host;
+        host.check()?;
+        let content = host.read(&self.index.documents.get(document).key, wanted)?;
+        Ok(content.map(|content| Opened::new(content, host)))
     }
 }
 
@@ -92,12 +94,9 @@ impl Run<'_> {
         if window.is_empty() {
             return Ok(Vec::new());
         }
-        let budget = self.reader.budget;
-        let memory = |(_, rank): &(u32, Rank)| size_of::<Rank>() + rank.sort_key.memory();
         let keep_best = |ranked: &mut Vec<(u32, Rank)>| {
             ranked.sort_by(|one, other| listing.compare(&one.1, &other.1));
-            let dropped = ranked.drain(window.end.min(ranked.len())..);
-            budget.release(dropped.map(|it| memory(&it)).sum());
+            ranked.truncate(window.end);
         };
         let (mut ranked, mut worst_kept) = (Vec::new(), None);
         for hit in hits {
@@ -107,9 +106,7 @@ impl Run<'_> {
                 rank.sort_key = self.sort_key(hit.0, &rank, origin)?;
             }
             if worst_kept.as_ref().is_none_or(|worst| listing.compare(&rank, worst).is_lt()) {
-                let item = (hit.0, rank);
-                budget.charge(memory(&item))?;
-                ranked.push(item);
+                ranked.push((hit.0, rank));
             }
             if ranked.len() / 2 > window.end {
                 keep_best(&mut ranked);
@@ -123,9 +120,8 @@ impl Run<'_> {
         let wanted = self.wanted(&names);
         for (place, (document, rank)) in ranked.into_iter().enumerate() {
             self.reader.fetch_ahead(&documents, place, wanted);
-            let Some(row) = self.row(document, rank, wanted)? else { continue };
-            budget.charge(row.memory())?;
-            rows.push(row);
+            rows.extend(self.row(document, rank, wanted)?);
+            self.reader.budget.work(1)?;
         }
         Ok(rows)
     }
@@ -138,7 +134,7 @@ impl Run<'_> {
         hits: impl Iterator<Item = Hit>,
     ) -> Result<Found> {
         let Reader { index, budget } = self.reader;
-        budget.charge(total as usize * size_of::<(Hit, u32)>())?;
+        budget.host.reserve(total as usize * size_of::<(Hit, u32)>())?;
         let mut hits: Vec<Hit> = hits.collect();
         let order = |document| index.documents.get(document).order;
         hits.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| order(a.0).cmp(&order(b.0))));
@@ -190,18 +186,15 @@ impl Run<'_> {
             let Some(found) = self.reader.open(document, wanted)? else { return Ok(None) };
             opened = Some(found);
         }
-        let (mut fields, mut bytes) = (Vec::new(), 0);
+        let mut fields = Vec::new();
         for (name, origin) in outputs {
             let Some(value) = self.value(document, &rank, origin, opened.as_ref()) else {
                 continue;
             };
             // A request can name a long field many times.
-            self.reader.budget.charge(value.memory())?;
             self.reader.budget.work(value.memory() / 256)?;
-            bytes += value.memory();
             fields.push((name.clone(), value));
         }
-        self.reader.budget.release(bytes);
         if let Some(why) = opened.as_ref().and_then(|opened| opened.failure.get()) {
             return Err(crate::error::invalid(format!("ERR a path cannot be followed: {why}")));
         }
@@ -221,7 +214,7 @@ impl Run<'_> {
         document: u32,
         rank: &Rank,
         origin: &Origin,
-        opened: Option<&Opened>,
+        opened: Option<&Opened<'_>>,
     ) -> Option<Value> {
         let index = self.reader.index;
         match origin {

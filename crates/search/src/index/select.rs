@@ -95,7 +95,6 @@ impl Reader<'_> {
             }
         };
         let bytes = matches.documents.serialized_size();
-        self.budget.charge(bytes + size_of::<Matches>())?;
         self.budget.work(1 + among.len() as usize / 4096 + bytes / 256)?;
         Ok(matches)
     }
@@ -142,7 +141,6 @@ impl Reader<'_> {
                     let wanted = part.iter().flat_map(|it| &it.terms).filter(|it| it.0 == field);
                     let is_wanted =
                         |term| wanted.clone().any(|it| it.1.binary_search(term).is_ok());
-                    let known = list.len();
                     for (at, term) in text.iter().enumerate() {
                         if at % 64 == 0 {
                             self.budget.work(part.len())?;
@@ -150,12 +148,10 @@ impl Reader<'_> {
                         list.extend(is_wanted(term).then_some(start + at));
                     }
                     self.budget.work(1)?;
-                    self.budget.charge(size_of_val(&list[known..]))?;
                 }
                 start += text.len() + if text.ends_with(&[GAP]) { WORDS_IN_A_GAP } else { 0 };
             }
         }
-        self.budget.release(lists.iter().map(|list| size_of_val(&**list)).sum());
         Ok(lists.iter().all(|list| !list.is_empty()) && proximity.is_met(&lists, self.budget)?)
     }
 
@@ -171,7 +167,6 @@ impl Reader<'_> {
             let numbers = self.expand(field, terms, pattern)?;
             self.budget.work(1 + numbers.len())?;
             if !numbers.is_empty() {
-                self.budget.charge(size_of_val(&*numbers) + size_of::<Words>())?;
                 documents |= numbers.iter().map(|term| terms.documents(*term)).union();
                 found.push((field, numbers));
             }

@@ -7,9 +7,8 @@ use aryavarth_values::elements::pack_score;
 use aryavarth_values::geo::Point;
 
 use super::documents::Lists;
-
-/// Memory of an item in a B-tree whose nodes are not full.
-const ITEM_BYTES: usize = 24;
+use crate::budget::Memory;
+use crate::error::Result;
 
 pub(super) trait SortKey: Copy {
     fn key(self) -> f64;
@@ -37,12 +36,14 @@ impl<T: SortKey> Sorted<T> {
         Sorted { order: BTreeSet::new(), of_document: Lists::default() }
     }
 
-    pub fn set(&mut self, document: u32, values: Vec<T>) {
-        for old in self.of_document.replace(document, values) {
+    pub fn set(&mut self, document: u32, values: &[T], memory: &dyn Memory) -> Result<()> {
+        for old in self.of_document.replace(document, values.to_vec()) {
             self.order.remove(&(bits(old.key()), document));
         }
-        let values = self.of_document.get(document).iter();
-        self.order.extend(values.map(|value| (bits(value.key()), document)));
+        values.iter().try_for_each(|value| {
+            self.order.insert((bits(value.key()), document));
+            memory.reserve(0)
+        })
     }
 
     /// The document of each value in the range.
@@ -55,10 +56,6 @@ impl<T: SortKey> Sorted<T> {
         let high = bound(high, -1, u64::MAX);
         let items = self.order.range((bound(low, 1, 0), 0)..);
         items.take_while(move |(bits, _)| *bits <= high).map(|(_, document)| *document)
-    }
-
-    pub fn memory(&self) -> usize {
-        self.of_document.memory() + self.order.len() * ITEM_BYTES
     }
 }
 

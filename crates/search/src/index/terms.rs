@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-use super::documents::Lists;
+use super::documents::{Lists, make_room};
+use crate::budget::Memory;
+use crate::error::Result;
+use crate::term_list::TermList;
 use crate::text::{Language, SHORTEST_STEMMED};
 
 /// Separates the texts of a field with several.
 pub(super) const GAP: u32 = u32::MAX;
-/// Memory of a term besides its bytes, and of a document in its bitmap.
-const TERM_BYTES: usize = 192;
-const RECORD_BYTES: usize = 2;
 
 /// A term, and the language of its stem.
 type Key = (Arc<[u8]>, Option<Language>);
@@ -32,16 +32,30 @@ pub(super) struct Terms {
     /// The terms that differ from their stem.
     by_stem: HashMap<Vec<u8>, Vec<u32>>,
     pub of_document: Lists<u32>,
-    term_bytes: usize,
 }
 
 impl Terms {
-    pub fn set(&mut self, document: u32, texts: Vec<Vec<Vec<u8>>>, language: Option<Language>) {
+    /// After an error, the document has only some of its terms.
+    pub fn set(
+        &mut self,
+        document: u32,
+        texts: &[TermList],
+        language: Option<Language>,
+        memory: &dyn Memory,
+    ) -> Result<()> {
         let mut numbers = Vec::new();
-        for text in texts {
+        let outcome = texts.iter().try_for_each(|text| {
             numbers.extend((!numbers.is_empty()).then_some(GAP));
-            numbers.extend(text.into_iter().map(|term| self.number((term.into(), language))));
-        }
+            text.iter().try_for_each(|term| {
+                numbers.push(self.number((term.into(), language), document));
+                memory.reserve(0)
+            })
+        });
+        self.replace(document, numbers);
+        outcome
+    }
+
+    fn replace(&mut self, document: u32, numbers: Vec<u32>) {
         if numbers == self.of_document.get(document) {
             return;
         }
@@ -58,20 +72,21 @@ impl Terms {
         }
     }
 
-    /// The number of a term, which may be new.
-    fn number(&mut self, key: Key) -> u32 {
+    /// The number of a term, which may be new in this document.
+    fn number(&mut self, key: Key, document: u32) -> u32 {
         if let Some(number) = self.numbers.get(&key) {
             return *number;
         }
         let number = self.free.pop().unwrap_or_else(|| {
+            make_room(&mut self.terms, 1);
             self.terms.push(Default::default());
             self.terms.len() as u32 - 1
         });
         if let Some(stem) = stem(&key) {
             self.by_stem.entry(stem).or_default().push(number);
         }
-        self.term_bytes += key.0.len() + TERM_BYTES;
-        self.terms[number as usize].0 = key.clone();
+        // The bitmap is most of the memory of a rare term, so the next check must see it.
+        self.terms[number as usize] = (key.clone(), RoaringBitmap::from([document]));
         self.numbers.insert(key, number);
         number
     }
@@ -86,9 +101,11 @@ impl Terms {
                 self.by_stem.remove(&stem);
             }
         }
-        self.term_bytes -= key.0.len() + TERM_BYTES;
         self.numbers.remove(&key);
         self.free.push(number);
+        if self.numbers.is_empty() {
+            (self.terms, self.free, self.by_stem) = Default::default();
+        }
     }
 
     /// The terms with a prefix and their numbers, in order. A term can have a number for each language.
@@ -122,10 +139,6 @@ impl Terms {
     /// Number of occurrences of all terms.
     pub fn records(&self) -> usize {
         self.of_document.values()
-    }
-
-    pub fn memory(&self) -> usize {
-        self.term_bytes + self.of_document.memory() + self.records() * RECORD_BYTES
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::scanner::Scanner;
 use super::{Node, Proximity, Query, QueryOptions, Similarity, brackets, terms, vectors};
+use crate::budget::Memory;
 use crate::error::{Result, SearchError, invalid, limit, quoted};
 use crate::schema::{FieldNumber, Flag, Schema};
 use crate::words::{parse, parse_number};
@@ -32,17 +33,31 @@ pub(super) struct Parser<'a> {
     pub schema: &'a Schema,
     pub options: &'a QueryOptions<'a>,
     pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
+    memory: &'a dyn Memory,
     depth: usize,
     terms: usize,
     bytes: usize,
 }
 
 impl Query {
-    pub fn parse(text: &[u8], schema: &Schema, options: &QueryOptions<'_>) -> Result<Query> {
+    pub fn parse(
+        text: &[u8],
+        schema: &Schema,
+        options: &QueryOptions<'_>,
+        memory: &dyn Memory,
+    ) -> Result<Query> {
         limit(text.len(), MAX_BYTES, "bytes in a query")?;
         let input = Scanner { text, at: 0, parameters: &options.parameters };
-        let mut parser =
-            Parser { input, schema, options, ranges: Vec::new(), depth: 0, terms: 0, bytes: 0 };
+        let mut parser = Parser {
+            input,
+            schema,
+            options,
+            memory,
+            ranges: Vec::new(),
+            depth: 0,
+            terms: 0,
+            bytes: 0,
+        };
         let scope = parser.scope(0..schema.fields.len());
         let filter = if parser.peek().is_some() { parser.expression(&scope)? } else { None };
         // Redis refuses this in dialect 1, but clients of Valkey send it without a dialect.
@@ -63,6 +78,7 @@ impl Parser<'_> {
     /// Counts a term with so many bytes. A query can use a long parameter many times.
     pub fn count_term(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
+        self.memory.reserve(0)?;
         limit(self.terms, MAX_TERMS, "terms in a query")?;
         limit(self.bytes, MAX_BYTES, "bytes in a query")
     }

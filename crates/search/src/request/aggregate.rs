@@ -9,6 +9,7 @@ use super::common::{Common, check_name, distances, named, not_loaded, window};
 use super::search::direction;
 use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, Request};
 use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
+use crate::budget::Memory;
 use crate::document::JsonForm;
 use crate::error::{Result, invalid, limit};
 use crate::index::Scorer;
@@ -26,13 +27,19 @@ impl Request {
     /// Parses the arguments of `FT.AGGREGATE` from the query on.
     ///
     /// # Errors
-    /// If one is malformed, or names a feature that this crate lacks.
-    pub fn aggregate(schema: &Arc<Schema>, args: Args<'_>, defaults: Defaults) -> Result<Request> {
+    /// If one is malformed, or names a feature that this crate lacks. Those of `memory`.
+    pub fn aggregate(
+        schema: &Arc<Schema>,
+        args: Args<'_>,
+        defaults: Defaults,
+        memory: &dyn Memory,
+    ) -> Result<Request> {
         let (mut words, mut common) = (Words(args), Common::new(schema, defaults, Scorer::TfIdf));
         let text = words.value("the query")?;
         let (mut steps, mut loaded, mut cursor) = (Vec::new(), Vec::new(), None);
         let (mut shows_all_fields, mut adds_scores) = (false, false);
         while let Some(option) = words.keyword() {
+            memory.reserve(0)?;
             match option.as_str() {
                 "LOAD" if steps.iter().any(|step| matches!(step, Step::Group(..))) => {
                     return Err(invalid("LOAD cannot be applied after projectors or reducers"));
@@ -49,11 +56,12 @@ impl Request {
             limit(steps.len(), MAX_STEPS, "steps")?;
             limit(loaded.len(), MAX_OUTPUTS, "fields")?;
         }
-        let query = Query::parse(text, schema, &common.query)?;
+        let query = Query::parse(text, schema, &common.query, memory)?;
         let mut outputs = distances(&query)?;
         outputs.extend(adds_scores.then(|| (b"__score".to_vec(), Origin::Score)));
         let json_form = common.json_form();
         for (name, alias) in loaded {
+            memory.reserve(0)?;
             let known = outputs.iter().find(|(known, _)| known == name).map(|it| it.1.clone());
             if outputs.iter().all(|(known, _)| known != alias) {
                 let origin = known.or_else(|| origin(schema, name, json_form));
@@ -61,6 +69,7 @@ impl Request {
             }
         }
         for name in undefined(&steps, &outputs)? {
+            memory.reserve(0)?;
             match origin(schema, name, json_form) {
                 Some(origin) if name == b"__key" || schema.find(name).is_some() => {
                     outputs.push((name.to_vec(), origin));

@@ -93,7 +93,7 @@ pub(crate) enum Origin {
     Range(Arc<Similarity>),
     /// The number or the sort key that the index has.
     Column(FieldNumber),
-    Stored(Selector),
+    Stored(Arc<Selector>),
 }
 
 impl Origin {
@@ -132,7 +132,11 @@ impl Request {
     pub(crate) fn needed_fields(&self) -> Vec<&[u8]> {
         let is_shown = matches!(self.kind, Kind::Search(Listing { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
-        self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema)).chain(payload).collect()
+        let named = self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema));
+        let mut names: Vec<_> = named.chain(payload).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 
     /// The final results from those of [parts](Part::Slots) that cover each slot once.

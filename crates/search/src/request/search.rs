@@ -6,6 +6,7 @@ use aryavarth_resp::Args;
 
 use super::common::{Common, distances, named, not_loaded, window};
 use super::{Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, Request};
+use crate::budget::Memory;
 use crate::error::{Result, invalid, limit};
 use crate::index::Scorer;
 use crate::query::{self, Node, Proximity, Query};
@@ -17,8 +18,13 @@ impl Request {
     /// Parses the arguments of `FT.SEARCH` from the query on.
     ///
     /// # Errors
-    /// If one is malformed, or names a feature that this crate lacks.
-    pub fn search(schema: &Arc<Schema>, args: Args<'_>, defaults: Defaults) -> Result<Request> {
+    /// If one is malformed, or names a feature that this crate lacks. Those of `memory`.
+    pub fn search(
+        schema: &Arc<Schema>,
+        args: Args<'_>,
+        defaults: Defaults,
+        memory: &dyn Memory,
+    ) -> Result<Request> {
         let (mut words, mut common) = (Words(args), Common::new(schema, defaults, Scorer::Bm25));
         let text = words.value("the query")?;
         let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
@@ -31,6 +37,7 @@ impl Request {
             shows_sort_keys: false,
         };
         while let Some(option) = words.keyword() {
+            memory.reserve(0)?;
             match option.as_str() {
                 "NOCONTENT" => listing.shows_content = false,
                 "WITHSCORES" => listing.shows_scores = true,
@@ -49,7 +56,7 @@ impl Request {
         if listing.window.len() > MAX_RESULTS || listing.window.start > MAX_RESULTS {
             return Err(invalid(format!("LIMIT exceeds maximum of {MAX_RESULTS}")));
         }
-        let mut query = Query::parse(text, schema, &common.query)?;
+        let mut query = Query::parse(text, schema, &common.query, memory)?;
         if !filters.is_empty() {
             filters.push(query.filter);
             query.filter = Node::And(filters, Proximity::ANY);
@@ -77,6 +84,7 @@ impl Request {
         };
         let mut outputs: Vec<(Vec<u8>, Origin)> = Vec::new();
         for (name, alias) in names {
+            memory.reserve(0)?;
             let is_new = outputs.iter().all(|(known, _)| known != alias);
             outputs.extend(origin(name).filter(|_| is_new).map(|origin| (alias.to_vec(), origin)));
         }

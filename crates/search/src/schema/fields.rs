@@ -58,7 +58,12 @@ fn parse(source: Source, identifier: &[u8], words: &mut Words<'_>) -> Result<Fie
     if matches!(kind, FieldKind::Numeric) && flags.contains(&Sortable) {
         flags.insert(Unnormalized);
     }
-    Ok(Field { selector: Selector::new(source, identifier)?, name: name.to_vec(), kind, flags })
+    Ok(Field {
+        selector: Selector::new(source, identifier)?.into(),
+        name: name.to_vec(),
+        kind,
+        flags,
+    })
 }
 
 fn flags_of(kind: FieldKind) -> &'static [Flag] {

@@ -5,6 +5,7 @@ mod parse;
 mod vector;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use aryavarth_json::Path;
 
@@ -53,7 +54,8 @@ pub(crate) struct Selector {
 
 #[derive(Debug)]
 pub(crate) struct Field {
-    pub selector: Selector,
+    /// Shared with the requests that name the field, as a parsed path is large.
+    pub selector: Arc<Selector>,
     /// The name in queries.
     pub name: Vec<u8>,
     pub kind: FieldKind,
@@ -143,7 +145,7 @@ impl Schema {
     /// The fields of a hash that indexing reads.
     pub fn needed_fields(&self) -> Vec<&[u8]> {
         let special = [&self.language_field, &self.score_field].into_iter().flatten();
-        let selectors = self.fields.iter().map(|field| &field.selector).chain(special);
+        let selectors = self.fields.iter().map(|field| &*field.selector).chain(special);
         let mut names: Vec<&[u8]> = selectors.map(|selector| &*selector.text).collect();
         names.extend(self.filter.iter().flat_map(|(_, filter)| filter.properties()));
         names.sort_unstable();
@@ -156,10 +158,10 @@ impl Schema {
     }
 
     /// Where the value is that a client calls `name`. `None` if no document can have it.
-    pub(crate) fn selector(&self, name: &[u8]) -> Option<Selector> {
+    pub(crate) fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
         match self.find(name) {
-            Some(number) => Some(self.fields[number].selector.clone()),
-            None => Selector::new(self.source, name).ok(),
+            Some(number) => Some(Arc::clone(&self.fields[number].selector)),
+            None => Selector::new(self.source, name).ok().map(Arc::new),
         }
     }
 }

@@ -23,6 +23,10 @@ const MAX_INDEXES: usize = 512;
 const LONGEST_INDEX: usize = 1 << 20;
 const TOO_MANY_INDEXES: CommandError =
     CommandError::limit("ERR the limit of 512 indexes and aliases is exceeded");
+/// Maximum length of all definitions. Each node keeps them parsed, in up to 60 times as much memory.
+const MAX_DEFINITION_BYTES: usize = 2 << 20;
+const LONG_DEFINITIONS: CommandError =
+    CommandError::limit("ERR the limit of 2 MiB for the definitions of all indexes is exceeded");
 pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
 const TOO_LARGE: CommandError = CommandError::text(
     "ERR the limit of 256 MiB of functions and definitions of indexes is exceeded",
@@ -125,7 +129,12 @@ impl Catalog {
 
     pub fn check_indexes(&self) -> CommandResult {
         let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
-        if names > MAX_INDEXES { Err(TOO_MANY_INDEXES) } else { Ok(()) }
+        if names > MAX_INDEXES {
+            return Err(TOO_MANY_INDEXES);
+        }
+        let words = self.indexes.values().map(|it| it.words.args());
+        let bytes: usize = words.map(|words| words.bytes() + words.len()).sum();
+        if bytes > MAX_DEFINITION_BYTES { Err(LONG_DEFINITIONS) } else { Ok(()) }
     }
 
     /// The names and aliases that several indexes have.

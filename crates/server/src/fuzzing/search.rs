@@ -5,16 +5,25 @@ use std::sync::Arc;
 
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search::{
-    Content, Defaults, Host, Index, Part, Request, Result, SavedGraphs, Schema, SearchError,
-    Stored, Wanted,
+    Content, Defaults, Host, Index, Memory, Part, Request, Result, SavedGraphs, Schema,
+    SearchError, Stored, Wanted,
 };
 
 /// Maximum bytes of one search. Each check of the time counts as a kilobyte.
 const MOST: usize = 16 << 20;
+/// Fuzzers have their own allocator, so each check of the memory counts as at least so many bytes.
+const CALL: usize = 64;
 
 struct OneDocument {
     content: Content,
     used: Cell<usize>,
+}
+
+impl Memory for OneDocument {
+    fn reserve(&self, bytes: usize) -> Result<()> {
+        self.used.set(self.used.get() + bytes.max(CALL));
+        if self.used.get() > MOST { Err(SearchError::Timeout) } else { Ok(()) }
+    }
 }
 
 impl Host for OneDocument {
@@ -22,13 +31,8 @@ impl Host for OneDocument {
         Ok(Some(self.content.clone()))
     }
 
-    fn charge(&self, bytes: usize) -> Result<()> {
-        self.used.set(self.used.get() + bytes);
-        if self.used.get() > MOST { Err(SearchError::Timeout) } else { Ok(()) }
-    }
-
     fn check(&self) -> Result<()> {
-        self.charge(1 << 10)
+        self.reserve(1 << 10)
     }
 }
 
@@ -43,11 +47,12 @@ pub fn search(bytes: &[u8]) -> usize {
     index.set(
         b"key",
         Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
+        &host,
     );
     index.end_loading();
     let (words, defaults) = (OwnedRequest::of(lines), Defaults { dialect: 2, timeout: 0 });
-    let requests =
-        [Request::search, Request::aggregate].map(|parse| parse(&schema, words.args(), defaults));
+    let requests = [Request::search, Request::aggregate]
+        .map(|parse| parse(&schema, words.args(), defaults, &host));
     let found = requests.iter().flatten().flat_map(|it| index.search(it, Part::Whole, &host));
     found.map(|found| found.rows.len()).sum()
 }

@@ -1,4 +1,4 @@
-//! Begins and runs a call: counts what it copies, moves it to another thread if it takes long, and checks its
+//! Begins and runs a call: measures its memory, moves it to another thread if it takes long, and checks its
 //! reply.
 
 use aryavarth_acl::spec::flags::Flags;
@@ -91,7 +91,7 @@ impl ServerContext<'_, '_> {
                 return result;
             }
             reply.buffer().truncate(start);
-            self.turn.access.copies.end();
+            self.turn.access.memory.restart();
             result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
@@ -176,7 +176,7 @@ impl ServerContext<'_, '_> {
         let result = self.run(args, reply);
         let added = self.queue().open_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > own_copies(args)) {
-            self.turn.access.copies.end();
+            self.turn.access.memory.restart();
             self.turn.unit.memory().force(added);
         }
         result

@@ -150,7 +150,7 @@ impl Detached {
         let (batch, notes) = cx.queue().take_open();
         let effects = cx.turn.unit.take_effects();
         self.tally.set(cx.turn.access.tally);
-        let charged = cx.turn.access.copies.taken() + cx.turn.unit.memory().taken();
+        let charged = cx.turn.access.memory.taken() + cx.turn.unit.memory().taken();
         drop(turn);
         drop(private);
         let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });

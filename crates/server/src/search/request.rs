@@ -48,8 +48,8 @@ pub(crate) fn ask(
     reply: &mut Reply<'_>,
     answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    // For the copy of the request, and for its parsed form.
-    let bytes = 4 * args.bytes() + args.len() * OVERHEAD;
+    // For the copy of the request, which waits for a thread, and for lists of its arguments.
+    let bytes = args.bytes() + args.len() * OVERHEAD;
     if !cx.server().data.charge(cx.session.sender()).take(bytes) {
         return Err(NO_MEMORY);
     }
@@ -78,11 +78,18 @@ impl SearchRequest {
         self.call.begin(&server.data, defaults(server).timeout)
     }
 
-    pub fn parse(&self, words: Args<'_>, server: &Server) -> Result<Request, CommandError> {
+    /// Begins a search or an aggregation. Its parsed form counts as memory of the call.
+    pub fn parse<'q>(
+        &'q self,
+        words: Args<'_>,
+        server: &'q Server,
+    ) -> Result<(Request, Running<'q>), CommandError> {
         let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
-        let defaults = defaults(server);
-        contain("query", || parse(&self.definition.schema, words.from(2), defaults))?
-            .map_err(command_error)
+        let (defaults, running) = (defaults(server), self.begin(server)?);
+        let parse = || parse(&self.definition.schema, words.from(2), defaults, &running.host());
+        let request = contain("query", parse)?.map_err(command_error)?;
+        let running = running.with_timeout(request.timeout);
+        Ok((request, running))
     }
 
     pub fn find(
@@ -131,12 +138,14 @@ impl SearchRequest {
         words: Args<'_>,
         part: Part<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let Some(field) = words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) else {
+            return running.keys(&server.search, &self.definition, part);
+        };
         running.read(&server.search, &self.definition, |index, host| {
-            let copy = |name: &[u8]| host.charge(name.len() + OVERHEAD).map(|()| name.to_vec());
-            match words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) {
-                Some(field) => index.tags(field, part)?.map(copy).collect(),
-                None => index.keys(part).map(copy).collect(),
-            }
+            index
+                .tags(field, part)?
+                .map(|tag| host.reserve(tag.len()).map(|()| tag.to_vec()))
+                .collect()
         })
     }
 }

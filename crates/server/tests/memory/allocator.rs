@@ -1,11 +1,12 @@
-//! Counts the bytes that the threads of servers allocate.
+//! Counts the bytes that all threads of servers allocate. The server's own allocator below it counts for each thread.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aryavarth_heap::CountingAllocator;
 use aryavarth_server::Server;
 
 /// Bytes that a server may allocate for each byte that it has counted. By default, clients get a
@@ -85,23 +86,23 @@ fn note(change: isize) {
 
 struct Counting;
 
-// SAFETY: the allocator of the system gets every call unchanged.
+// SAFETY: the server's allocator gets every call unchanged.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size() as isize);
         // SAFETY: the caller has the same obligations.
-        unsafe { System.alloc(layout) }
+        unsafe { CountingAllocator.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         note(-(layout.size() as isize));
         // SAFETY: as above.
-        unsafe { System.dealloc(pointer, layout) }
+        unsafe { CountingAllocator.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size as isize - layout.size() as isize);
         // SAFETY: as above.
-        unsafe { System.realloc(pointer, layout, size) }
+        unsafe { CountingAllocator.realloc(pointer, layout, size) }
     }
 }

@@ -19,6 +19,7 @@ mod replay_limits;
 mod replica;
 mod saving;
 mod search;
+mod search_memory;
 mod service;
 mod settings;
 mod sockets;

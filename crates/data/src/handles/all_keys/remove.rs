@@ -99,7 +99,7 @@ fn keys_in_transaction(
     each_entry(data, &Asker::of(cx), |entry| {
         if Scope::All.has(entry.key) && view.fate(entry.key, now).is_none() {
             *bytes += entry.key.len() + RECORD;
-            charged = cx.charge_element(entry.key.len());
+            charged = cx.check_memory();
             keys.push(entry.key.to_vec());
         }
         if *bytes <= MAX_BYTES && charged.is_ok() {

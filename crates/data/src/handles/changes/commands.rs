@@ -22,8 +22,6 @@ pub(in crate::handles) struct Description<'d> {
     charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
-/// Number of copies of a description that count: the change stream and the feed copy it.
-const COPIES: usize = 2;
 /// Bytes that are not charged, so that ordinary changes are always described.
 const FREE: usize = 256 << 10;
 
@@ -37,10 +35,11 @@ impl Description<'_> {
         key: &[u8],
         describe: impl FnOnce(&mut Description<'_>),
     ) -> Result<Option<Commands>, CommandError> {
-        let (store, mut fits, mut free) = (&cx.data().store, true, FREE);
+        let (store, mut fits, mut described) = (&cx.data().store, true, 0);
+        // The description itself is measured. The change stream or the feed copies it later.
         let charge = &mut |bytes: usize| {
-            free = free.saturating_sub(bytes);
-            fits = fits && (free > 0 || cx.access.copies.take(COPIES * bytes));
+            described += bytes;
+            fits = fits && (described < FREE || cx.access.memory.reserve(described));
             fits
         };
         let mut description =

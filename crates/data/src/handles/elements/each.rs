@@ -11,15 +11,12 @@ use aryavarth_values::elements::{
 use aryavarth_values::list::End;
 
 use super::{Elements, Walk};
-use crate::error::{CommandError, CommandResult, NO_MEMORY};
+use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
-use crate::handles::copies::OVERHEAD;
 
 /// Up to this many elements at an end of a collection are read from this end on and then reversed.
 /// That takes less time than a search for the inner one.
 const FEW: usize = 64;
-/// Maximum length of an element that needs no charge in a read of at most [`FEW`], in bytes.
-const SHORT: usize = 64 << 10;
 
 impl Elements<'_, '_, '_> {
     /// Calls `show` with the name and the value of each element of the main part. `length` is their
@@ -90,9 +87,6 @@ impl Elements<'_, '_, '_> {
             let mut found = Vec::with_capacity(places.len());
             for _ in places {
                 let element = walk.next(self)?.ok_or(MALFORMED)?;
-                if element.value.len() > SHORT {
-                    self.charge(element)?;
-                }
                 found.push(element.to_element());
             }
             return found.iter().rev().try_for_each(|element| show(element.borrowed()));
@@ -111,12 +105,10 @@ impl Elements<'_, '_, '_> {
         places: Range<usize>,
         first: End,
     ) -> Result<Vec<Element>, CommandError> {
-        let (id, parts, mut found) = (self.id, self.parts, Vec::new());
-        self.cx.with_charge(|cx, charge| {
-            Elements::in_parts(cx, id, parts).each_at(part, places, first, |element| {
-                let fits = charge.take(element.key.len() + element.value.len() + OVERHEAD);
-                fits.then(|| found.push(element.to_element())).ok_or(NO_MEMORY)
-            })
+        let mut found = Vec::new();
+        self.each_at(part, places, first, |element| {
+            found.push(element.to_element());
+            Ok(())
         })?;
         Ok(found)
     }

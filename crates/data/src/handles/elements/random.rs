@@ -65,7 +65,6 @@ fn with_values(
     for (key, value) in drawn {
         if let Some(value) = value {
             elements.cx.work().count_element()?;
-            elements.charge(ElementRef { key: &key, value: &value })?;
             found.push(Element { key, value });
         } else {
             found.extend(elements.with_keys([key])?);

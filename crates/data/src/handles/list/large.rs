@@ -165,7 +165,6 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
             && let Some(other) = walk.next(&mut self.elements)?
         {
             if other.value == item {
-                self.elements.charge(other)?;
                 found.push(other.to_element());
             }
         }

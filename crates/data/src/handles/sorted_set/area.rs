@@ -69,7 +69,6 @@ impl Points {
             {
                 let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
                 if area.distance(Point::of_score(score)).is_some() {
-                    elements.charge(element)?;
                     found.push((member.to_vec(), score));
                 }
             }

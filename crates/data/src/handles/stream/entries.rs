@@ -41,7 +41,6 @@ impl OpenStream {
         let Some((first_id, element)) = next_block(&mut elements, suffix, end)? else {
             return Ok(None);
         };
-        cx.charge_element(element.key.len() + element.value.len())?;
         self.insert(element)?;
         Ok(Some(first_id))
     }

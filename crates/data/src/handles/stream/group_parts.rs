@@ -156,7 +156,6 @@ impl OpenStream {
             let pending = PendingElement::decode(element.value).ok_or(MALFORMED)?;
             let (is_wanted, goes_on) = choose(&pending);
             if is_wanted {
-                elements.charge(element)?;
                 found.push((element.suffix().to_vec(), element.value.to_vec()));
             }
             if !goes_on {

@@ -114,7 +114,7 @@ pub(super) fn charge_pending(
     group: &[u8],
     consumer: &[u8],
 ) -> CommandResult {
-    cx.charge(count * 2 * (group.len() + consumer.len() + OVERHEAD))
+    cx.reserve(count * 2 * (group.len() + consumer.len() + OVERHEAD))
 }
 
 /// A stream that is read; the command may name it twice.

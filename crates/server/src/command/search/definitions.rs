@@ -225,7 +225,7 @@ fn drop_index(
     // The keys first, so that the command can be repeated after a failure.
     cx.offload_ok(reply, move |server| {
         let keys = search.names(server, &search.begin(server)?)?;
-        let running = search.begin(server)?.without_deadlines();
+        let running = search.begin(server)?.without_limits();
         let host = running.host();
         let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
         let mut applier = applier.map_err(CommandError::because)?;

@@ -8,7 +8,7 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::{Definition, answer_for, command_error};
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
 use aryavarth_search::{
-    Counts, Host, Kind, Part, write_field_list, write_info, write_rows, write_search,
+    Counts, Kind, Part, write_field_list, write_info, write_info_of_empty, write_rows, write_search,
 };
 use aryavarth_values::catalog;
 use aryavarth_values::integer::parse_i64;
@@ -17,6 +17,7 @@ use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
 use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards};
+use crate::server::Server;
 
 const MATCHES: &str = "O(N) for N documents that match";
 
@@ -63,8 +64,7 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     let owner = cx.session.login().clone();
     ask(cx, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
-        let request = search.parse(words, server)?;
-        let running = search.call.begin(&server.data, request.timeout)?;
+        let (request, running) = search.parse(words, server)?;
         let found = search.find(server, (words, &request), &running)?;
         match (&request.kind, request.cursor()) {
             (Kind::Search(listing), _) => {
@@ -105,22 +105,33 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NotFound)?;
     ask(cx, (definition, args), reply, |search, server, reply| {
-        let (SearchRequest { definition, words, .. }, running) = (search, search.begin(server)?);
-        let add = |sum: Counts, part: &Value| match part.elements() {
-            [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
-                indexed: sum.indexed + *indexed as u64,
-                failed: sum.failed + *failed as u64,
-            }),
-            _ => Err(MALFORMED),
-        };
-        let parts = ask_shards(server, definition, words.args(), &running.host())?;
-        let counts =
-            parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
-        running.read(&server.search, definition, |index, _| {
-            let counts = counts.unwrap_or_else(|| index.counts(Part::Whole));
-            write_info(&definition.name, index, counts, reply);
-            Ok(())
-        })
+        let Definition { name, schema, .. } = &*search.definition;
+        match describe(search, server, reply) {
+            // An operator needs the description most when an index of this node or another lacks memory.
+            Err(error) if error.to_string().starts_with("OOM ") => {
+                write_info_of_empty(name, schema, &error.to_string(), reply);
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    })
+}
+
+fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+    let (SearchRequest { definition, words, .. }, running) = (search, search.begin(server)?);
+    let add = |sum: Counts, part: &Value| match part.elements() {
+        [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
+            indexed: sum.indexed + *indexed as u64,
+            failed: sum.failed + *failed as u64,
+        }),
+        _ => Err(MALFORMED),
+    };
+    let parts = ask_shards(server, definition, words.args(), &running.host())?;
+    let counts = parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
+    running.read(&server.search, definition, |index, _| {
+        let counts = counts.unwrap_or_else(|| index.counts(Part::Whole));
+        write_info(&definition.name, index, counts, reply);
+        Ok(())
     })
 }
 
@@ -145,17 +156,13 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         let start =
             ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
         let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
-        let (request, running) = (search.parse(words.args(), server)?, search.begin(server)?);
+        let (request, running) = search.parse(words.args(), server)?;
         let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
         rows.sort_by(|one, other| one.key.cmp(&other.key));
         reply.array(keys.len());
         for key in keys.iter() {
             match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
-                Ok(place) => {
-                    // A request can name a large key many times.
-                    running.host().charge(rows[place].memory()).map_err(command_error)?;
-                    write_field_list(&rows[place], reply);
-                }
+                Ok(place) => write_field_list(&rows[place], reply),
                 Err(_) => reply.null(),
             }
         }
@@ -178,9 +185,9 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let (indexer, definition) = (&server.search, &search.definition);
         answer_for(&server.data, shards, |part, queues| {
             if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
-                let request = search.parse(words, server)?;
-                let running = search.call.begin(&server.data, request.timeout)?.of_shards(queues);
+                let (request, running) = search.parse(words, server)?;
                 let found = running
+                    .of_shards(queues)
                     .read(indexer, definition, |it, host| it.search(&request, part, host))?;
                 found.encode(reply);
                 return Ok(());

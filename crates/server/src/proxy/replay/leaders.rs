@@ -117,6 +117,8 @@ impl<'s> Leaders<'s> {
             let next = async { tokio::time::timeout(RETRY_DELAY, tasks.join_next()).await };
             if let Ok(Some(joined)) = self.cluster.runtime.block_on(next) {
                 let (number, bytes) = joined.map_err(io::Error::other)?;
+                // Another thread has allocated them. Freeing them must not hide the decoded copy.
+                aryavarth_heap::adopt(bytes.capacity());
                 replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
             } else if self.duty.has_ended()
                 && *last_chance.get_or_insert(clock::monotonic() + LAST_WAIT) < clock::monotonic()

@@ -1,0 +1,34 @@
+//! The words of a text, or the tags of a field, in one buffer.
+
+use crate::budget::Memory;
+use crate::error::{Result, invalid};
+
+/// Maximum length of a word or a tag, in bytes. Patterns are compared with each.
+const LONGEST_TERM: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TermList {
+    bytes: Vec<u8>,
+    /// Where each term ends in `bytes`. The values of a key are far shorter than 4 GiB.
+    ends: Vec<u32>,
+}
+
+impl TermList {
+    pub fn of(terms: impl Iterator<Item = Vec<u8>>, memory: &dyn Memory) -> Result<TermList> {
+        let mut list = TermList::default();
+        for term in terms {
+            if term.len() > LONGEST_TERM {
+                return Err(invalid(format!("a value has more than {LONGEST_TERM} bytes")));
+            }
+            memory.reserve(term.len())?;
+            list.bytes.extend_from_slice(&term);
+            list.ends.push(list.bytes.len() as u32);
+        }
+        Ok(list)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = [&0].into_iter().chain(&self.ends);
+        starts.zip(&self.ends).map(|(start, end)| &self.bytes[*start as usize..*end as usize])
+    }
+}

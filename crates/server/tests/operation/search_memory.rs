@@ -1,0 +1,202 @@
+//! Short requests and values that would take gigabytes fail, and the server stays small.
+
+use aryavarth_testkit::{Connection, Reply, TestServer};
+
+use super::search::{run, status, write};
+
+/// Maximum growth of the peak of the resident memory, in bytes. Without limits, each test takes several
+/// hundred MiB.
+const MOST: usize = 96 << 20;
+const NO_MEMORY: &str = "maxmemory-clients";
+const KEY_FAILURE: &str = "the key needs more than 4194304 bytes";
+
+fn start() -> TestServer {
+    let limits = [("search-max-memory", "16mb"), ("maxmemory-clients", "16mb")];
+    TestServer::new().set_all(&limits).set("search-timeout", 0).start()
+}
+
+fn peak(server: &TestServer) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
+}
+
+/// Spaces separate the words of `line`. `last` follows as one word, unless it is empty.
+fn call(client: &mut Connection, line: &str, last: &str) -> String {
+    let words = line.split_whitespace().chain(Some(last).filter(|it| !it.is_empty()));
+    format!("{:?}", client.ask(&words.collect::<Vec<_>>()).unwrap())
+}
+
+#[track_caller]
+fn expect(client: &mut Connection, line: &str, text: &str) {
+    let reply = call(client, line, "");
+    assert!(reply.contains(text), "{line:.80}: {reply:.2000}");
+}
+
+#[track_caller]
+fn expect_count(client: &mut Connection, index: &str, count: i64) {
+    let reply = client.call(&[b"FT.SEARCH", index.as_bytes(), b"*", b"LIMIT", b"0", b"0"]);
+    assert_eq!(reply, Reply::Array(vec![Reply::Integer(count)]), "{index}");
+}
+
+fn repeated(count: usize, part: impl Fn(usize) -> String) -> String {
+    (0..count).map(part).collect()
+}
+
+#[test]
+fn a_key_that_does_not_fit_fails_alone_also_after_a_restart() {
+    let mut server = start();
+    let (before, client) = (peak(&server), &mut server.client());
+    let fields = repeated(1000, |it| format!(" t AS t{it} TAG"));
+    let vector = "VECTOR HNSW 8 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 M 64";
+    let numbers = repeated(100, |it| format!(" $.n AS n{it} NUMERIC"));
+    let vectors = repeated(100, |it| format!(" $.v[*] AS v{it} {vector}"));
+    let words = |count| repeated(count, |it| format!("{it:x},"));
+    let cases = [
+        ("fields", format!("SCHEMA {fields}"), "HSET fields:a t", words(1000)),
+        ("text", "SCHEMA t TEXT NOSTEM".to_owned(), "HSET text:a t", words(200_000)),
+        (
+            "numbers",
+            format!("ON JSON SCHEMA {numbers}"),
+            "JSON.SET numbers:a $",
+            format!(r#"{{"n":[{}0]}}"#, repeated(3000, |it| format!("{it},"))),
+        ),
+        (
+            "vectors",
+            format!("ON JSON SCHEMA {vectors}"),
+            "JSON.SET vectors:a $",
+            format!(r#"{{"v":[{}[0]]}}"#, repeated(3000, |it| format!("[{it}],"))),
+        ),
+    ];
+    for (name, schema, line, value) in &cases {
+        expect(client, &format!("FT.CREATE {name} PREFIX 1 {name}: {schema}"), "OK");
+        call(client, line, value);
+        call(client, &line.replace(":a", ":b"), if line.starts_with('H') { "x" } else { "{}" });
+    }
+    let check = |server: &TestServer| {
+        let client = &mut server.client();
+        for (name, ..) in &cases {
+            expect_count(client, name, 1);
+            expect(client, &format!("FT.INFO {name}"), KEY_FAILURE);
+        }
+        assert!(peak(server) < before + MOST, "{} after {before}", peak(server));
+    };
+    check(&server);
+    server.client().send(&["SHUTDOWN"]).unwrap();
+    assert_eq!(server.await_end(), Some(0));
+    server = server.start();
+    check(&server);
+}
+
+#[test]
+fn a_higher_limit_brings_the_keys_that_lacked_memory() {
+    let server = start();
+    let client = &mut server.client();
+    expect(client, "FT.CREATE i SCHEMA t TAG", "OK");
+    call(client, "HSET a t", &repeated(20_000, |it| format!("{it},")));
+    expect_count(client, "i", 0);
+    expect(client, "CONFIG SET search-max-memory 128mb", "OK");
+    expect_count(client, "i", 1);
+    // A tag has an allocation, a bitmap with two allocations, and places in two tables.
+    assert!(
+        (200..500).contains(&(status(client, "memory") / 20_000)),
+        "{}",
+        status(client, "memory")
+    );
+    call(client, "DEL a", "");
+    expect_count(client, "i", 0);
+    assert!(status(client, "memory") < 10_000, "{}", status(client, "memory"));
+}
+
+#[test]
+fn the_measured_size_of_an_index_does_not_drift() {
+    let server = start();
+    let client = &mut server.client();
+    let vector = "VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+    expect(client, &format!("FT.CREATE i SCHEMA t TEXT SORTABLE n NUMERIC v {vector}"), "OK");
+    let mut round = || {
+        for line in ["HSET a t walking n 1 v ab", "HSET a t talked", "HSET a n bad", "DEL a"] {
+            call(client, line, "");
+            call(client, "FT.SEARCH i *", "");
+        }
+        status(client, "memory")
+    };
+    let sizes: Vec<usize> = (0..20).map(|_| round()).collect();
+    assert!(sizes[2] > 0 && sizes[2..].iter().all(|size| *size == sizes[2]), "{sizes:?}");
+}
+
+#[test]
+fn an_index_above_the_limit_is_described_and_dropped_with_its_keys() {
+    let server = start();
+    let client = &mut server.client();
+    expect(client, "CONFIG SET search-max-memory 100", "OK");
+    for line in ["HSET d:low n 1", "HSET d:bad n 7 m x", "HSET other n 7", "SET d:string 7"] {
+        call(client, line, "");
+    }
+    let create = "FT.CREATE i PREFIX 1 d: FILTER @n>5 SCHEMA n NUMERIC m NUMERIC";
+    for drop in
+        [&["FT.DROPINDEX i DD"][..], &["MULTI", "HSET d:new n 9", "FT.DROPINDEX i DD", "EXEC"]]
+    {
+        write(client, (0..300).map(|it| format!("HSET d:{it} n 7")));
+        expect(client, create, "OK");
+        expect(client, "FT.SEARCH i *", "OOM");
+        expect(client, "FT.INFO i", "raise search-max-memory");
+        drop.iter().for_each(|line| run(client, line));
+        expect(client, "FT.INFO i", "not found");
+        assert_eq!(client.call(&[b"DBSIZE"]), Reply::Integer(4));
+    }
+}
+
+#[test]
+fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
+    let server = start();
+    let (before, client) = (peak(&server), &mut server.client());
+    let path = format!("${}", ".a".repeat(10_000));
+    expect(
+        client,
+        &format!("FT.CREATE j ON JSON SCHEMA {path} AS p TAG $.s AS s TAG NOINDEX"),
+        "OK",
+    );
+    call(client, "JSON.SET k $", &format!(r#"{{"s":"{}"}}"#, "x".repeat(500_000)));
+    let aliases = |name: &str| repeated(1000, |it| format!(" {name} AS a{it}"));
+    // The path of a field is shared.
+    expect(client, &format!("FT.SEARCH j @p:{{x}} RETURN 3000 {}", aliases("p")), "Integer(0)");
+    let reducers = repeated(1000, |it| format!(" REDUCE FIRST_VALUE 1 @s AS r{it}"));
+    for line in [
+        format!("FT.SEARCH j * RETURN 3000 {}", aliases(&path[..2001])),
+        format!("FT.SEARCH j * RETURN 3000 {}", aliases("s")),
+        format!("FT.AGGREGATE j * LOAD 3000 {}", aliases("s")),
+        format!("FT.AGGREGATE j * {}", repeated(250, |it| format!(" APPLY @s AS a{it}"))),
+        format!("FT.AGGREGATE j * GROUPBY 1000 {}", "@s ".repeat(1000)),
+        format!("FT.AGGREGATE j * GROUPBY 0 {reducers}"),
+        format!("FT.AGGREGATE j * APPLY split('a,b,c,d') AS l GROUPBY 40 {}", "@l ".repeat(40)),
+        format!("FT.AGGREGATE j * {}", format!(" FILTER 1{}", "+1".repeat(10_000)).repeat(200)),
+        format!("JSON.GET k $[{}'s']", "'s',".repeat(1000)),
+        format!("JSON.GET k {}", repeated(1000, |it| format!(" $['s','{it}']"))),
+        format!("JSON.MGET {} $.s", "k ".repeat(1000)),
+    ] {
+        expect(client, &line, NO_MEMORY);
+    }
+    expect_count(client, "j", 1);
+    assert!(peak(&server) < before + MOST, "{} after {before}", peak(&server));
+}
+
+#[test]
+fn a_reply_does_not_count_twice() {
+    let server = start();
+    let client = &mut server.client();
+    let item = "x".repeat(10_000);
+    write(client, (0..900).map(|_| format!("RPUSH l {item}")));
+    let Reply::Array(items) = client.call(&[b"LRANGE", b"l", b"0", b"-1"]) else { panic!() };
+    assert_eq!(items.len(), 900);
+}
+
+#[test]
+fn all_definitions_together_are_limited() {
+    let server = start();
+    let client = &mut server.client();
+    let create =
+        |number| format!("FT.CREATE i{number} PREFIX 1 {} SCHEMA t TAG", "p".repeat(64_000));
+    (0..32).for_each(|number| expect(client, &create(number), "OK"));
+    expect(client, &create(32), "definitions of all indexes");
+}
