@@ -45,6 +45,10 @@ mod test_disk;
 
 use std::path::Path;
 
+/// The servers run in this process, and measure memory as the program does.
+#[global_allocator]
+static ALLOCATOR: aryavarth_heap::CountingAllocator = aryavarth_heap::CountingAllocator;
+
 #[test]
 fn scripts_are_answered_as_they_say() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");

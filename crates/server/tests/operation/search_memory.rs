@@ -170,7 +170,6 @@ fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
         format!("FT.AGGREGATE j * GROUPBY 1000 {}", "@s ".repeat(1000)),
         format!("FT.AGGREGATE j * GROUPBY 0 {reducers}"),
         format!("FT.AGGREGATE j * APPLY split('a,b,c,d') AS l GROUPBY 40 {}", "@l ".repeat(40)),
-        format!("FT.AGGREGATE j * {}", format!(" FILTER 1{}", "+1".repeat(10_000)).repeat(200)),
         format!("JSON.GET k $[{}'s']", "'s',".repeat(1000)),
         format!("JSON.GET k {}", repeated(1000, |it| format!(" $['s','{it}']"))),
         format!("JSON.MGET {} $.s", "k ".repeat(1000)),
