@@ -144,6 +144,16 @@ impl<'a> Reply<'a> {
         Reply { budget: Some(budget), ..self }
     }
 
+    /// Lets the reply use twice the limit of its budget during `work`.
+    #[inline(always)]
+    pub fn with_overdraft<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+        let budget = self.budget;
+        self.budget = budget.map(|it| Budget { limit: it.limit.saturating_mul(2), ..it });
+        let result = work(self);
+        self.budget = budget;
+        result
+    }
+
     /// Bytes that were added to the use of the budget. The caller subtracts them once it accounts
     /// for the buffer.
     pub fn charged(&self) -> usize {

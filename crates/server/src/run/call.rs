@@ -123,9 +123,14 @@ impl ServerContext<'_, '_> {
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
             Handler::Data(handler) => {
+                let is_write = self.spec.flags.contains(Flags::WRITE);
                 let mut context = self.data();
                 context.begin(args)?;
-                let result = handler(&mut context, args, reply);
+                // A popped element exists only in the reply, so the command's own copy must not displace it.
+                let result = match is_write {
+                    true => reply.with_overdraft(|reply| handler(&mut context, args, reply)),
+                    false => handler(&mut context, args, reply),
+                };
                 context.finish(result)
             }
             Handler::Server(handler) => {

@@ -146,6 +146,16 @@ fn writes_that_fit_as_requests_are_not_refused() {
 }
 
 #[test]
+fn a_popped_element_reaches_its_client_although_two_copies_exceed_the_limit() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let (mut client, value) = (host.client(), vec![b'x'; 5 << 20]);
+    for (write, pop) in [("RPUSH l", "LPOP l"), ("SADD t", "SPOP t"), ("SET s", "GETDEL s")] {
+        client.run(&[words(write).arg(&value)]);
+        assert!(client.ask(&[words(pop)]) == Some(vec![Value::Bulk(value.clone())]), "{pop}");
+    }
+}
+
+#[test]
 fn the_parts_of_a_restore_are_limited() {
     let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
     let mut client = host.client();
