@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use aryavarth_containment::contain;
 use aryavarth_data::error::{CommandError, CommandResult, Needs};
 use aryavarth_data::handles::work::Thread;
 use aryavarth_lua::Interpreter;
@@ -41,7 +42,7 @@ impl LibraryInterpreters {
         }
         let mut interpreter =
             self.take(loaded, thread)?.map_or_else(|| new_interpreter(config), Ok)?;
-        let outcome = run(&mut interpreter);
+        let outcome = contain("Lua", || run(&mut interpreter))?;
         let mut spare = self.0.lock();
         if !interpreter.is_large() && spare.len() < MAX_SPARE {
             spare.push_back(interpreter);

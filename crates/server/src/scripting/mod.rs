@@ -13,7 +13,7 @@ pub(crate) mod functions;
 mod interpreters;
 pub(crate) mod running;
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_containment::contain;
@@ -35,7 +35,7 @@ pub(crate) const COMPILED_ON_WORKER: usize = 64 << 10;
 thread_local! {
     /// Scripts are compiled once for each thread that runs them. In a box, because each script moves
     /// it out and in again.
-    static INTERPRETER: RefCell<Option<Box<Interpreter>>> = const { RefCell::new(None) };
+    static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
 }
 
 /// The scripts of a server.
@@ -124,16 +124,12 @@ pub(crate) fn with_interpreter<R>(
     config: &LiveConfig,
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
-    INTERPRETER.with_borrow_mut(|interpreter| {
-        let mut current = match interpreter.take() {
-            Some(interpreter) => interpreter,
-            None => new_interpreter(config)?,
-        };
-        let result = contain("Lua", || work(&mut current))?;
-        // A new one is cheaper than one without free memory.
-        if !current.is_large() {
-            *interpreter = Some(current);
-        }
-        Ok(result)
-    })
+    // It is taken out, as a command of a script may load a library, which needs another interpreter.
+    let mut current = INTERPRETER.take().map_or_else(|| new_interpreter(config), Ok)?;
+    let result = contain("Lua", || work(&mut current))?;
+    // A new one is cheaper than one without free memory.
+    if !current.is_large() {
+        INTERPRETER.set(Some(current));
+    }
+    Ok(result)
 }

@@ -176,6 +176,19 @@ fn a_server_without_indexing_reads_no_key_and_can_drop_the_index() {
     assert_eq!(ask(client, "EXISTS a"), Reply::Integer(1));
 }
 
+/// Without indexing, nothing has read the catalog before the script.
+#[test]
+fn a_command_of_a_script_may_be_the_first_to_load_the_stored_libraries() {
+    let mut server = TestServer::new().start();
+    let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    assert!(!server.client().ask(&["FUNCTION", "LOAD", library]).unwrap().has_error());
+    server.client().send(&["SHUTDOWN"]).unwrap();
+    server.await_end();
+    let server = server.set("search-indexing", "no").start();
+    let indexes = server.client().ask(&["EVAL", "return redis.call('FT._LIST')", "0"]).unwrap();
+    assert_eq!(indexes, Reply::Array(Vec::new()));
+}
+
 /// The bytes of numbers: the finite ones, and the others.
 type Numbers = (Vec<Vec<u8>>, Vec<Vec<u8>>);
 
