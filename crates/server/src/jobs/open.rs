@@ -1,4 +1,5 @@
-//! The jobs that are queued or running, by their client. A client has at most one.
+//! The jobs that are queued or running, by their client. A client has at most one, but a
+//! restarted node reuses the ids of its forwarded clients while their jobs may still run here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -29,35 +30,42 @@ pub struct Purpose {
 type End = Arc<OnceLock<()>>;
 
 #[derive(Clone, Default)]
-pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, (Purpose, End)>>>);
+pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, Vec<(Purpose, End)>>>>);
 
 /// Ends the entry of its job, also if that is dropped before it runs.
 pub(super) struct Entry {
     jobs: OpenJobs,
     client: ClientId,
+    end: End,
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        if let Some((_, end)) = self.jobs.0.lock().remove(&self.client) {
-            let _ = end.set(());
+        let mut jobs = self.jobs.0.lock();
+        let own = jobs.entry(self.client).or_default();
+        own.retain(|(_, end)| !Arc::ptr_eq(end, &self.end));
+        if own.is_empty() {
+            jobs.remove(&self.client);
         }
+        let _ = self.end.set(());
     }
 }
 
 impl OpenJobs {
     pub fn add(&self, client: ClientId, purpose: Purpose) -> Entry {
-        self.0.lock().insert(client, (purpose, End::default()));
-        Entry { jobs: self.clone(), client }
+        let end = End::default();
+        self.0.lock().entry(client).or_default().push((purpose, Arc::clone(&end)));
+        Entry { jobs: self.clone(), client, end }
     }
 
     pub fn of(&self, client: ClientId) -> Option<Purpose> {
-        self.0.lock().get(&client).map(|(purpose, _)| *purpose)
+        self.0.lock().get(&client)?.last().map(|(purpose, _)| *purpose)
     }
 
     pub fn writers(&self) -> Writers {
         let jobs = self.0.lock();
-        Writers(jobs.values().filter(|it| it.0.may_write).map(|it| Arc::clone(&it.1)).collect())
+        let writing = jobs.values().flatten().filter(|(purpose, _)| purpose.may_write);
+        Writers(writing.map(|(_, end)| Arc::clone(end)).collect())
     }
 }
 
