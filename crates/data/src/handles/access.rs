@@ -71,6 +71,8 @@ pub struct DataAccess<'s> {
     /// The elements of large collections that the current command reads.
     pub element_reads: ElementReads,
     pub thread: Thread,
+    /// Whether the job of this thread continues after its client was killed.
+    pub outlives_client: bool,
     /// The ranks of the collection from which a command last drew random elements.
     pub(crate) known_ranks: KnownRanks,
     /// The rank of the start of the range whose elements a command last counted.
@@ -121,6 +123,7 @@ impl<'s> DataAccess<'s> {
             has_looked_up: false,
             element_reads: ElementReads::UNLIMITED,
             thread: Thread::Worker,
+            outlives_client: false,
             known_ranks: KnownRanks::default(),
             known_start: KnownRank::default(),
             memory: data.metered(sender),

@@ -131,7 +131,9 @@ impl Work<'_, '_, '_> {
 
     /// Whether the work may end with its connection. A replay has acknowledged its writes.
     pub(crate) fn may_stop(&self) -> bool {
-        self.cx.access.thread == Thread::Own && !self.cx.caller.sender.is_trusted()
+        self.cx.access.thread == Thread::Own
+            && !self.cx.access.outlives_client
+            && !self.cx.caller.sender.is_trusted()
     }
 
     /// Whether the command can run on another thread by itself. A transaction moves only as a whole,

@@ -125,6 +125,7 @@ impl<'c, 's> ServerContext<'c, 's> {
     /// unless the work must not stop halfway.
     pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
         let may_stop = !self.session.sender().is_trusted()
+            && !self.turn.access.outlives_client
             && (self.mode == Mode::Single || self.turn.access.thread == Thread::Own);
         let flags = Arc::clone(self.session.client().flags());
         move || {

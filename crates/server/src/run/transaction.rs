@@ -290,14 +290,16 @@ fn run_each(
             && transaction.commands().len() > UNTIMED_COMMANDS;
     let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
     // Changes of the server cannot be undone, so a kill must not come between them.
-    let may_stop = cx.turn.access.thread == Thread::Own && !transaction.has(Flags::ADMIN);
+    if cx.turn.access.thread == Thread::Own && transaction.has(Flags::ADMIN) {
+        cx.turn.access.outlives_client = true;
+    }
     let first = reply.buffer().len();
     let mut may_have_changed_users = false;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if let Some(allowance) = &mut allowance {
             cx.check_limits(allowance)?;
-        } else if may_stop {
+        } else {
             cx.data().work().check_client()?;
         }
         // All writes are done, and the replies to reads would be dropped.
