@@ -212,14 +212,21 @@ impl<'a> Reply<'a> {
     #[cold]
     fn grow(&mut self, more: usize) -> bool {
         let length = self.out.len();
-        let more = more.max(if length < LARGE { length } else { length / 4 });
-        let growth = length + more - self.out.capacity();
+        let ample = more.max(if length < LARGE { length } else { length / 4 });
+        // Near the limit, a short reply behind a long one must not need twice the memory.
+        let modest = more + CHARGED_FROM.max(length / 16);
+        self.grow_by(ample) || self.grow_by(modest) || self.cut()
+    }
+
+    /// Makes room for exactly `more` bytes, if the budget allows that.
+    fn grow_by(&mut self, more: usize) -> bool {
+        let growth = self.out.len() + more - self.out.capacity();
         if growth >= CHARGED_FROM
             && let Some(Budget { used, limit }) = self.budget
         {
             if used.fetch_add(growth, Ordering::Relaxed).saturating_add(growth) > limit {
                 used.fetch_sub(growth, Ordering::Relaxed);
-                return self.cut();
+                return false;
             }
             self.charged += growth;
             self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
