@@ -28,9 +28,10 @@ pub struct Purpose {
 
 /// Set when a job has ended.
 type End = Arc<OnceLock<()>>;
+type OpenJob = (Purpose, End);
 
 #[derive(Clone, Default)]
-pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, Vec<(Purpose, End)>>>>);
+pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, Vec<OpenJob>>>>);
 
 /// Ends the entry of its job, also if that is dropped before it runs.
 pub(super) struct Entry {
