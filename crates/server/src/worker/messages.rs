@@ -91,6 +91,10 @@ impl Worker {
         let connection = &mut self.connections.slab[token];
         // The replies of a transaction were checked one by one.
         let is_transaction = connection.session.end_loan();
+        // A job that a kill has stopped may report that before the message of the kill arrives.
+        if connection.client().flags().killed.load(Ordering::Relaxed) {
+            return self.connections.end(token, "killed");
+        }
         if let Some(Awaited { kind, read_at }) = connection.session.end_forwarding() {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).waited(kind, wait, 1);
