@@ -192,7 +192,9 @@ fuzzing() {
 fuzzed_servers() {
     need_programs python3
     build_programs
-    fuzz/server/run --programs "$PROGRAMS" --seeds 0..3
+    # Before the allocator measured memory, seed 3 exceeded the limits by indexing, and seed 114 by an aggregation.
+    fuzz/server/run --programs "$PROGRAMS" --seeds 1..4
+    fuzz/server/run --programs "$PROGRAMS" --seeds 114..115
     fuzz/server/run --programs "$PROGRAMS" --seeds 19..20
     fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 2000 --topology replicated
     touch "$SCRATCH/planted"
