@@ -213,20 +213,18 @@ impl<'a> Reply<'a> {
     fn grow(&mut self, more: usize) -> bool {
         let length = self.out.len();
         let ample = more.max(if length < LARGE { length } else { length / 4 });
-        // Near the limit, a short reply behind a long one must not need twice the memory.
-        let modest = more + CHARGED_FROM.max(length / 16);
-        self.grow_by(ample) || self.grow_by(modest) || self.cut()
-    }
-
-    /// Makes room for exactly `more` bytes, if the budget allows that.
-    fn grow_by(&mut self, more: usize) -> bool {
-        let growth = self.out.len() + more - self.out.capacity();
+        // Unused capacity counts too, so it must not take a client beyond the limit.
+        let is_far_from_limit = self.budget.is_none_or(|Budget { used, limit }| {
+            ample < CHARGED_FROM || used.load(Ordering::Relaxed).saturating_add(ample) <= limit / 4
+        });
+        let more = if is_far_from_limit { ample } else { more + CHARGED_FROM.max(length / 16) };
+        let growth = length + more - self.out.capacity();
         if growth >= CHARGED_FROM
             && let Some(Budget { used, limit }) = self.budget
         {
             if used.fetch_add(growth, Ordering::Relaxed).saturating_add(growth) > limit {
                 used.fetch_sub(growth, Ordering::Relaxed);
-                return false;
+                return self.cut();
             }
             self.charged += growth;
             self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
