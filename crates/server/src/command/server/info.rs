@@ -19,6 +19,7 @@ use aryavarth_data::error::{CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
 use aryavarth_indexer::Status;
 use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Switch;
 use aryavarth_write_path::BatchError;
 
 use crate::command::Command;
@@ -142,6 +143,8 @@ fn search(page: &mut Page, server: &Server) {
     page.heading("Search");
     page.line("search_number_of_indexes", catalog.indexes.len());
     page.line("search_used_memory_indexes", server.search.memory());
+    let is_enabled = server.data.config().current().search_indexing == Switch::Yes;
+    page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
     for (number, definition) in catalog.indexes.values().enumerate() {
         let status = server.search.find(definition).map(|index| index.status());

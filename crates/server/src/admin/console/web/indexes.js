@@ -30,6 +30,8 @@ function parseInfo(reply) {
   if (reply.error) return reply;
   const info = record(reply);
   const [definition, errors] = [record(info.index_definition), record(info["Index Errors"])];
+  // FT.INFO waits for an index that is being built, so an incomplete one lacks memory.
+  if (Number(info.percent_indexed) < 1) return { error: errors["last indexing error"] };
   return {
     type: definition.key_type, prefixes: definition.prefixes, filter: definition.filter, fields: info.attributes.map(parseField),
     documents: info.num_docs, failures: info.hash_indexing_failures, memory: info.total_index_memory_sz_mb * 2 ** 20,
@@ -43,9 +45,10 @@ export async function listIndexes() {
   if (names.error) throw new Error(names.error);
   // The report has the order of the list, and changes some characters of a name.
   const lines = report.error ? [] : [...report.matchAll(/^search_index\d+:(.*)$/gm)];
+  const isEnabled = lines.length > 0 && /^search_indexing_enabled:1/m.test(report);
   return names.map((name, at) => {
     const status = lines.length === names.length ? record(lines[at][1].split(/[,=]/)) : {};
-    const isBuilding = status.percent < 100 && status.too_large === "0";
+    const isBuilding = isEnabled && status.percent < 100 && status.too_large === "0" && status.failed === "0";
     return isBuilding ? { name, percent: Number(status.percent), memory: Number(status.memory) } : { name };
   });
 }
