@@ -29,6 +29,25 @@ use crate::run::{After, ServerContext, Turn, denial};
 
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);
+/// Number of short commands and keys that are served together, however slow the thread is. Reads do not
+/// wait for an interrupted line, so only this lets them see a short line served at once, as in Redis.
+const SERVED_TOGETHER: usize = 16;
+/// Bytes of a reply that count as one more command.
+const SHORT_REPLY: usize = 1024;
+
+/// The work of one step of serving.
+struct Step {
+    /// A moment of the monotonic clock.
+    until: Duration,
+    /// Number of short commands and keys so far.
+    work: usize,
+}
+
+impl Step {
+    fn is_over(&self, now: Duration) -> bool {
+        self.work >= SERVED_TOGETHER && now >= self.until
+    }
+}
 
 /// What running a waiting command again has led to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,10 +149,10 @@ impl Turn<'_> {
         let records_lock = self.access.records_lock.take();
         let interrupted = self.begin_part();
         let begun = self.began;
-        let until = begun + SERVING_TIME;
+        let mut step = Step { until: begun + SERVING_TIME, work: 0 };
         while let Some(mut written) = self.access.queue(queue_id).waiters().take_written() {
-            let is_finished = self.serve_line(queue_id, &mut written, until);
-            if !is_finished || clock::monotonic() >= until {
+            let is_finished = self.serve_line(queue_id, &mut written, &mut step);
+            if !is_finished || step.is_over(clock::monotonic()) {
                 let waiters = self.access.queue(queue_id).waiters();
                 waiters.interrupt((!is_finished).then_some(written));
                 if waiters.are_interrupted() {
@@ -148,12 +167,13 @@ impl Turn<'_> {
     }
 
     /// Serves the clients that wait for a key, in order of arrival, until its value is used up.
-    /// Returns false if the line is unfinished at `until`, a moment of the monotonic clock.
-    fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, until: Duration) -> bool {
+    /// Returns false if the line is unfinished at the end of `step`.
+    fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, step: &mut Step) -> bool {
         let Some(database) = self.server.data.databases().of_keyspace(written.keyspace) else {
             return true;
         };
         loop {
+            step.work += 1;
             self.access.select(database);
             let found = self.note_deadline(queue_id, written.keyspace, &written.key);
             let Some(waiter) = self.access.queue(queue_id).waiters().next(written, found) else {
@@ -168,12 +188,12 @@ impl Turn<'_> {
             if may_answer && is_locked_out(self.access.queue(queue_id), &waiter) {
                 self.access.queue(queue_id).waiters().postpone(written);
             } else if may_answer
-                && self.serve(queue_id, &waiter) == Served::No
+                && self.serve(queue_id, &waiter, step) == Served::No
                 && waiter.awaited.is_of_group()
             {
                 written.skip_alike();
             }
-            if clock::monotonic() >= until {
+            if step.is_over(clock::monotonic()) {
                 return false;
             }
         }
@@ -222,7 +242,7 @@ impl Turn<'_> {
     }
 
     /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.
-    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter) -> Served {
+    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut Step) -> Served {
         self.access.propose_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
@@ -248,6 +268,7 @@ impl Turn<'_> {
         if reply.is_cut() {
             result = Err(LONG_REPLY.into_limit());
         }
+        step.work += bytes.len() / SHORT_REPLY;
         if result.as_ref().is_err_and(CommandError::undoes_unit) {
             self.access.queue(queue_id).roll_back(savepoint);
             // The open batch may be empty now, and then it never completes.
