@@ -72,7 +72,7 @@ pub struct DataAccess<'s> {
     pub element_reads: ElementReads,
     pub thread: Thread,
     /// Whether the job of this thread continues after its client was killed.
-    pub outlives_client: bool,
+    pub(super) outlives_client: bool,
     /// The ranks of the collection from which a command last drew random elements.
     pub(crate) known_ranks: KnownRanks,
     /// The rank of the start of the range whose elements a command last counted.

@@ -1,5 +1,6 @@
 //! Counts the elements and bytes that a command reads, so that long work runs on another thread.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::Spec;
@@ -8,8 +9,8 @@ use aryavarth_resp::Args;
 
 use super::context::{LARGE, Mode};
 use super::copies::LONG_WRITE;
-use crate::Context;
 use crate::error::{CommandResult, DISCONNECTED, Needs};
+use crate::{ClientFlags, Context};
 
 /// Maximum number of elements that a command reads on its worker.
 const MAX_ON_WORKER: usize = 10_000;
@@ -62,6 +63,10 @@ pub fn moves_at_once(spec: &Spec, args: Args<'_>) -> bool {
         && (spec.is_about_server
             || !spec.key_specs.is_empty()
                 && !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
+}
+
+fn check_connected(client: &ClientFlags) -> CommandResult {
+    if client.killed.load(Ordering::Relaxed) { Err(DISCONNECTED) } else { Ok(()) }
 }
 
 /// Counts the work of a command, and decides whether it stays on its worker.
@@ -125,13 +130,29 @@ impl Work<'_, '_, '_> {
 
     /// Ends work on another thread if its client was killed, or its user revoked.
     pub fn check_client(&self) -> CommandResult {
-        let is_gone = self.may_stop() && self.cx.caller.flags.killed.load(Ordering::Relaxed);
-        if is_gone { Err(DISCONNECTED) } else { Ok(()) }
+        if self.may_stop() { check_connected(self.cx.caller.flags) } else { Ok(()) }
+    }
+
+    /// [`check_client`](Work::check_client) for the steps of a job. That of a single command has its own
+    /// thread; in a transaction, it runs at once.
+    pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
+        let thread = if self.cx.mode == Mode::Single { Thread::Own } else { self.cx.access.thread };
+        let client = self.may_stop_on(thread).then(|| Arc::clone(self.cx.caller.flags));
+        move || client.as_deref().map_or(Ok(()), check_connected)
+    }
+
+    /// Lets the unit continue after its client was killed. One on a worker does so anyway.
+    pub fn outlive_client(&mut self) {
+        self.cx.access.outlives_client = self.cx.access.thread == Thread::Own;
     }
 
     /// Whether the work may end with its connection. A replay has acknowledged its writes.
     pub(crate) fn may_stop(&self) -> bool {
-        self.cx.access.thread == Thread::Own
+        self.may_stop_on(self.cx.access.thread)
+    }
+
+    fn may_stop_on(&self, thread: Thread) -> bool {
+        thread == Thread::Own
             && !self.cx.access.outlives_client
             && !self.cx.caller.sender.is_trusted()
     }

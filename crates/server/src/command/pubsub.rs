@@ -315,14 +315,14 @@ fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matchi
 }
 
 /// Called before comparisons that are too long for a worker. Moves a script or a transaction to another
-/// thread. Returns the [check](ServerContext::client_check) to call between them.
+/// thread. Returns the check of the client to call between them.
 fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {
     if cx.mode == Mode::Transaction {
         cx.data().work().expect_much()?;
     }
-    Ok(cx.client_check())
+    Ok(cx.data().work().client_check())
 }
 
 fn match_all(

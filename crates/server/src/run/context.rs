@@ -2,13 +2,12 @@
 //! server besides.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_connections::session::Session;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandResult, DISCONNECTED};
+use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
 use aryavarth_data::handles::context::{self, CallState, Deferred, Mode, Visibility};
 use aryavarth_data::handles::work::Thread;
@@ -118,22 +117,6 @@ impl<'c, 's> ServerContext<'c, 's> {
             Thread::Worker => self.mode == Mode::Single,
             Thread::WorkerInMovableUnit => true,
             Thread::Own => false,
-        }
-    }
-
-    /// A check for the steps of [offloaded](Self::offload) work. It fails once the connection is closed,
-    /// unless the work must not stop halfway.
-    pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
-        let may_stop = !self.session.sender().is_trusted()
-            && !self.turn.access.outlives_client
-            && (self.mode == Mode::Single || self.turn.access.thread == Thread::Own);
-        let flags = Arc::clone(self.session.client().flags());
-        move || {
-            if may_stop && flags.killed.load(Ordering::Relaxed) {
-                Err(DISCONNECTED)
-            } else {
-                Ok(())
-            }
         }
     }
 

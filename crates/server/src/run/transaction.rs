@@ -290,8 +290,8 @@ fn run_each(
             && transaction.commands().len() > UNTIMED_COMMANDS;
     let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
     // Changes of the server cannot be undone, so a kill must not come between them.
-    if cx.turn.access.thread == Thread::Own && transaction.has(Flags::ADMIN) {
-        cx.turn.access.outlives_client = true;
+    if transaction.has(Flags::ADMIN) {
+        cx.data().work().outlive_client();
     }
     let first = reply.buffer().len();
     let mut may_have_changed_users = false;

@@ -135,6 +135,25 @@ fn a_transaction_of_the_operator_does_not_wait_for_a_script() {
 }
 
 #[test]
+fn a_kill_does_not_divide_a_transaction_that_changes_the_server() {
+    let (server, mut operator) = start();
+    run(&mut operator, "CONFIG SET busy-reply-threshold 600000");
+    let await_subscriber = "while redis.call('PUBSUB', 'NUMSUB', 'go')[2] == 0 do end";
+    let [first, second] = ["first", "second"].map(|user| ["ACL", "SETUSER", user]);
+    let _client =
+        begin(&server, &[&["MULTI"], &first, &["EVAL", await_subscriber, "0"], &second, &["EXEC"]]);
+    let has_user = |operator: &mut Connection, name: &str| {
+        let Reply::Array(users) = run(operator, "ACL USERS") else { panic!("no users") };
+        users.contains(&Reply::Bulk(name.into()))
+    };
+    eventually("the transaction has begun", || has_user(&mut operator, "first"));
+    assert_eq!(run(&mut operator, "CLIENT KILL USER bob"), Reply::Integer(1));
+    let mut subscriber = server.client();
+    run(&mut subscriber, "SUBSCRIBE go");
+    eventually("the transaction has ended", || has_user(&mut operator, "second"));
+}
+
+#[test]
 fn a_shutdown_refuses_the_jobs_that_wait() {
     let (server, mut operator) = start();
     let _running: Vec<_> = (0..3).map(|_| begin(&server, &[&COSTLY_READ])).collect();

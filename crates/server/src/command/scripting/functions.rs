@@ -197,7 +197,7 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
     let library = Library::new(&code).map_err(CommandError::because)?;
     let (name, origin) = (library.name().to_owned(), Origin::of(cx.session.sender()));
-    let check_client = cx.client_check();
+    let check_client = cx.data().work().client_check();
     let add = move |server: &Server, catalog: &mut Catalog| {
         check_client()?;
         check_not_closing(&server.data)?;
@@ -316,7 +316,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let origin = Origin::of(cx.session.sender());
     let is_whole = cx.session.sender().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
-    let check_client = cx.client_check();
+    let check_client = cx.data().work().client_check();
     let add = move |server: &Server, catalog: &mut Catalog| {
         let entries = contain("payload of FUNCTION RESTORE", || match is_whole {
             true => catalog::decode(&payload),
