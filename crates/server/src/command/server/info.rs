@@ -22,6 +22,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_write_path::BatchError;
 
+use crate::catalog::Catalog;
 use crate::command::Command;
 use crate::proxy::replicated::Followed;
 use crate::run::ServerContext;
@@ -137,9 +138,13 @@ fn modules(page: &mut Page, _: &Server) {
     }
 }
 
+/// `INFO` does not wait while libraries are loaded.
+fn catalog(server: &Server) -> Arc<Catalog> {
+    server.loaded_catalog().ok().flatten().unwrap_or_else(|| server.catalog.last_known())
+}
+
 fn search(page: &mut Page, server: &Server) {
-    let loaded = server.loaded_catalog().ok().flatten();
-    let catalog = loaded.unwrap_or_else(|| server.catalog.last_known());
+    let catalog = catalog(server);
     page.heading("Search");
     page.line("search_number_of_indexes", catalog.indexes.len());
     page.line("search_used_memory_indexes", server.search.memory());

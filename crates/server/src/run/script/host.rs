@@ -99,9 +99,12 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
     }
 
-    /// The result of the script, from that of the interpreter.
+    /// The result of the script, from that of the interpreter and the reply that the script has returned.
     #[inline]
-    pub fn finish(&mut self, outcome: Result<(), RunError>) -> CommandResult {
+    pub fn finish(&mut self, outcome: Result<(), RunError>, returned: &[u8]) -> CommandResult {
+        if let (Ok(()), None, [b'-', text @ .., b'\r', b'\n']) = (&outcome, &self.stop, returned) {
+            self.count_returned(&String::from_utf8_lossy(text));
+        }
         if !matches!(outcome, Err(RunError::Raised { is_counted: true, .. })) {
             self.count_error();
         }
@@ -133,6 +136,14 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             (None, Some(RunError::OutOfMemory(text))) => CommandError::Limit(text.into()),
             // A string or a table is too long for a worker.
             (None, Some(RunError::Stopped) | None) => Needs::OtherThread.into(),
+        }
+    }
+
+    /// The error of the last command counts once, also if the script returns it.
+    #[cold]
+    fn count_returned(&mut self, error: &str) {
+        if self.uncounted.as_deref() != Some(error) {
+            self.cx.count_error(error);
         }
     }
 

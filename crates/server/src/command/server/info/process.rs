@@ -107,8 +107,10 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     let (scripts, bytes_of_scripts) = server.scripting.size();
     page.bytes("used_memory_scripts", bytes_of_scripts as u64);
     page.line("number_of_cached_scripts", scripts);
-    page.line("number_of_functions", 0);
-    page.line("number_of_libraries", 0);
+    let catalog = super::catalog(server);
+    let functions = catalog.libraries.iter().map(|library| library.functions.len());
+    page.line("number_of_functions", functions.sum::<usize>());
+    page.line("number_of_libraries", catalog.libraries.iter().len());
     page.bytes("maxmemory", server.config.current().maxmemory.0);
     page.line("maxmemory_policy", server.config.current().maxmemory_policy.word());
     page.line("mem_fragmentation_ratio", ratio(own, allocated));
