@@ -7,10 +7,27 @@ use tokio::time::Instant;
 
 /// A visit is repeated after this time for each group. So its share of a core does not grow with the
 /// groups, and a node with few groups skips nothing.
-pub(crate) const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
+const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
 
-/// The last visit. `T` is what else the task depends on.
-pub(crate) struct IdleWatch<T>(Option<(IdlePeriod, T, Instant)>);
+/// A visit of all groups, and the inputs on which its result depends.
+pub(crate) struct Visit<T> {
+    inputs: T,
+    at: Instant,
+}
+
+impl<T: PartialEq> Visit<T> {
+    pub fn now(inputs: T) -> Visit<T> {
+        Visit { inputs, at: Instant::now() }
+    }
+
+    /// Whether a visit of so many groups with these inputs may be skipped.
+    pub fn covers(&self, inputs: &T, groups: usize) -> bool {
+        self.at.elapsed() < PAUSE_PER_GROUP * groups as u32 && self.inputs == *inputs
+    }
+}
+
+/// The last visit of idle groups. `T` is what else the task depends on.
+pub(crate) struct IdleWatch<T>(Option<Visit<(IdlePeriod, T)>>);
 
 impl<T> Default for IdleWatch<T> {
     fn default() -> IdleWatch<T> {
@@ -21,12 +38,11 @@ impl<T> Default for IdleWatch<T> {
 impl<T: PartialEq> IdleWatch<T> {
     /// Whether the task must visit the groups now.
     pub fn is_due(&mut self, node: &Node, inputs: T) -> bool {
-        let (period, pause) = (node.idle_period(), PAUSE_PER_GROUP * node.group_count() as u32);
-        let is_due = self.0.as_ref().is_none_or(|(old_period, old_inputs, at)| {
-            period != Some(*old_period) || inputs != *old_inputs || at.elapsed() >= pause
-        });
+        let inputs = node.idle_period().map(|period| (period, inputs));
+        let both = self.0.as_ref().zip(inputs.as_ref());
+        let is_due = !both.is_some_and(|(last, inputs)| last.covers(inputs, node.group_count()));
         if is_due {
-            self.0 = period.map(|period| (period, inputs, Instant::now()));
+            self.0 = inputs.map(Visit::now);
         }
         is_due
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, lacks_majority};
 use crate::heartbeat::may_return;
-use crate::idle_watch::PAUSE_PER_GROUP;
+use crate::idle_watch::Visit;
 use crate::knowledge::last_seen::leaders;
 use crate::knowledge::{Knowledge, Known, relay, votes_in_meta};
 use crate::meta_group::MetaGroup;
@@ -77,14 +77,13 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
     if known.has_summary_of_leader() && !leads {
         return;
     }
-    let now = Instant::now();
-    if known.is_still_well(now) {
+    if known.is_still_well() {
         return;
     }
     let summary = match known.topology.as_deref() {
         None => return,
         Some(topology) if votes_in_meta(&known, knowledge.id()) => {
-            known.evidence(topology, now).summary()
+            known.evidence(topology, Instant::now()).summary()
         }
         // This node has just started.
         Some(_)
@@ -97,7 +96,7 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
     };
     let is_well = summary.problems.is_empty() && summary.moves == 0 && known.leaderless.is_empty();
     set_summary(knowledge, &mut known, summary);
-    known.well_at = known.revision().filter(|_| is_well).map(|revision| (revision, now));
+    known.well_at = known.revision().filter(|_| is_well).map(Visit::now);
 }
 
 /// Publishes a summary.
@@ -120,11 +119,9 @@ impl Known {
     }
 
     /// Whether a new summary would repeat the last one. Only problems and moves depend on the time.
-    fn is_still_well(&self, now: Instant) -> bool {
-        let pause = PAUSE_PER_GROUP * self.leaders.len() as u32;
-        self.well_at.as_ref().is_some_and(|(revision, at)| {
-            now < *at + pause && self.revision().as_ref() == Some(revision)
-        })
+    fn is_still_well(&self) -> bool {
+        let both = self.well_at.as_ref().zip(self.revision());
+        both.is_some_and(|(last, revision)| last.covers(&revision, self.leaders.len()))
     }
 
     /// Records since when shards have had no leader.

@@ -31,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::idle_watch::Visit;
 use crate::knowledge::last_seen::LastSeen;
 use crate::knowledge::stalled_copies::StalledCopies;
 use crate::messages::Heartbeat;
@@ -80,7 +81,7 @@ pub(crate) struct Known {
     /// What `leaderless` was computed from.
     pub leaderless_from: Option<Revision>,
     /// What this node's last summary was computed from, and when, if all was well.
-    pub well_at: Option<(Revision, Instant)>,
+    pub well_at: Option<Visit<Revision>>,
 }
 
 /// Stays equal while the topology, the reports and the reachable nodes do.
