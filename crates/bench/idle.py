@@ -15,6 +15,7 @@ from suite.connection import Connection, Failed
 from suite.workspace import Workspace, exit_on_signals
 
 SHARDS, SLOTS = 1024, 16384
+SWEEP_SECONDS = 20
 
 
 def key_of_each_shard():
@@ -92,8 +93,9 @@ def measure(options):
         cluster.nodes.append(killed)
         cluster.start(killed)
         await_rest(cluster)
-        # With deadlines, leaders write time marks.
         fill(cluster, keys, "EX", "86400")
+        # Leaders write time marks until a pass of the sweep has found that no deadline is near.
+        time.sleep(SWEEP_SECONDS)
         rest_and_kill(cluster, keys, options.seconds, "with deadlines")
 
 

@@ -233,6 +233,8 @@ pub struct LocalShards {
     slots: Arc<Slots>,
     /// By range of slots: the commands that this node has run as the leader.
     commands: Box<[AtomicU64]>,
+    /// By range of slots: whether there was such a command.
+    used: Box<[AtomicBool]>,
 }
 
 impl Default for LocalShards {
@@ -241,7 +243,8 @@ impl Default for LocalShards {
         let shard = || LocalShard { route_changes: Arc::clone(&signal), ..LocalShard::default() };
         let shards = (0..=ShardCount::MAX.get()).map(|_| shard()).collect();
         let commands = (0..=ShardCount::MAX.get()).map(|_| AtomicU64::new(0)).collect();
-        LocalShards { shards, slots: Arc::default(), commands }
+        let used = (0..=ShardCount::MAX.get()).map(|_| AtomicBool::new(false)).collect();
+        LocalShards { shards, slots: Arc::default(), commands, used }
     }
 }
 
@@ -268,8 +271,18 @@ impl LocalShards {
     #[inline]
     pub fn count_command(&self, slot: Slot) {
         if let Some(ranges) = self.slots.most() {
-            self.commands[usize::from(ranges.range_of(slot).0)].fetch_add(1, Ordering::Relaxed);
+            let range = usize::from(ranges.range_of(slot).0);
+            self.commands[range].fetch_add(1, Ordering::Relaxed);
+            if !self.used[range].load(Ordering::Relaxed) {
+                self.used[range].store(true, Ordering::Relaxed);
+            }
         }
+    }
+
+    /// The ranges that had a command since the last call.
+    pub(crate) fn take_used(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let ranges = (0..=self.slots.most().map_or(0, |most| most.get())).map(ShardId);
+        ranges.filter(|range| self.used[usize::from(range.0)].swap(false, Ordering::Relaxed))
     }
 
     /// The commands for a range since the last call.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use aryavarth::KvStore;
 use aryavarth_replication::{Owner, Sections, split};
 use aryavarth_topology::reserved::{changes_head, shard_of_changes};
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot, Topology};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardCount, ShardId, Slot, Topology};
 
 use crate::slots::{Slots, slots_of};
 
@@ -37,6 +37,11 @@ pub fn clock_key(shard: ShardId) -> Vec<u8> {
 /// The group that a key belongs to: by its slot, unless the key is reserved.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::of(key)) }
+}
+
+/// The range of slots of a key. A reserved key counts to the first range of its group.
+pub(crate) fn range_of(ranges: ShardCount, key: &[u8]) -> ShardId {
+    if is_reserved(key) { group_of_reserved(key) } else { ranges.range_of(Slot::of(key)) }
 }
 
 /// As [`group_of`], before the node runs.

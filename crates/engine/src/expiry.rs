@@ -8,6 +8,7 @@
 //! keyspaces takes many rounds. It is skipped while no segment has a record that expires.
 
 mod soon;
+mod watcher;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +26,9 @@ use crate::store::meter::Reporter;
 #[cfg(feature = "server")]
 pub use soon::Removal;
 pub use soon::{ExpiringKey, ExpiringSoon};
+#[cfg(feature = "server")]
+pub use watcher::DeadlineWatcher;
+use watcher::{Period, Watching};
 
 /// Parts swept in one round. A part is a table of a hashed keyspace, or some keys of an ordered one.
 /// The default keyspace has 64 times as many tables, each other one as many.
@@ -42,6 +46,7 @@ pub struct Expirer {
     contents: Arc<Contents>,
     /// Keys to remove soon.
     pub soon: ExpiringSoon,
+    pub watching: Watching,
     /// Number of keys removed since the store was opened.
     pub removed: AtomicU64,
 }
@@ -53,6 +58,8 @@ pub struct Sweep {
     /// The next table, or the rank of the next key.
     next: u64,
     pass: Pass,
+    /// When this pass began.
+    began_in: Period,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +70,17 @@ enum Pass {
 
 impl Default for Sweep {
     fn default() -> Sweep {
-        Sweep { keyspace: KeyspaceNumber::DEFAULT, next: 0, pass: Pass::First }
+        Sweep {
+            keyspace: KeyspaceNumber::DEFAULT,
+            next: 0,
+            pass: Pass::First,
+            began_in: Period::default(),
+        }
     }
 }
 
 impl Sweep {
-    /// Sweeps the next parts.
+    /// Sweeps the next parts, up to the end of the pass.
     pub fn step(&mut self, expirer: &Expirer) {
         if expirer.soon.is_paused() || !anything_expires(&expirer.contents.segments) {
             return;
@@ -80,8 +92,10 @@ impl Sweep {
             // The keyspace may have been dropped since the last round.
             let next = keyspaces.partition_point(|keyspace| keyspace.number < self.keyspace);
             let Some(keyspace) = keyspaces.get(next) else {
-                *self = Sweep { pass: Pass::Later, ..Sweep::default() };
-                continue;
+                expirer.watching.end_pass(self.began_in);
+                let began_in = expirer.watching.period();
+                *self = Sweep { pass: Pass::Later, began_in, ..Sweep::default() };
+                return;
             };
             if keyspace.number != self.keyspace {
                 (self.keyspace, self.next) = (keyspace.number, 0);
@@ -98,12 +112,18 @@ impl Sweep {
 
 impl Expirer {
     pub fn new(contents: Arc<Contents>) -> Expirer {
-        Expirer { contents, soon: ExpiringSoon::default(), removed: AtomicU64::new(0) }
+        Expirer {
+            contents,
+            soon: ExpiringSoon::default(),
+            watching: Watching::default(),
+            removed: AtomicU64::new(0),
+        }
     }
 
     /// Notes a key that is written with a deadline.
     #[inline]
-    pub fn note(&self, change: &Change, deadline: UnixMillis) {
+    pub fn note(&self, key: &[u8], change: &Change, deadline: UnixMillis) {
+        self.watching.found(key, deadline);
         if !self.soon.is_near(deadline) {
             return;
         }
@@ -156,6 +176,7 @@ impl Expirer {
         if !anything_expires(&self.contents.segments) {
             return 0;
         }
+        let began_in = self.watching.period();
         let keyspaces = self.contents.keyspaces.all();
         let sweep = |keyspace: &Arc<KeyspaceState>| -> u64 {
             let (mut removed, mut next) = (0, Some(0));
@@ -165,7 +186,9 @@ impl Expirer {
             }
             removed
         };
-        keyspaces.iter().map(sweep).sum()
+        let removed = keyspaces.iter().map(sweep).sum();
+        self.watching.end_pass(began_in);
+        removed
     }
 
     /// Removes the expired keys of a part, and notes those that expire soon.
@@ -205,6 +228,9 @@ impl Expirer {
         }
         // A read of the key reports corruption.
         let read = segment.record(guard, location.offset(), |header, record| {
+            if let Some(deadline) = record.expires_at {
+                self.watching.found(record.key, deadline);
+            }
             let expired = self.contents.is_expired(record.expires_at).then(|| record.key.to_vec());
             (header.record_length(), record.expires_at, expired)
         });

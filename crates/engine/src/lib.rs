@@ -110,7 +110,7 @@ pub use for_servers::*;
 #[cfg(feature = "server")]
 mod for_servers {
     pub use crate::clock::ExpiryClock;
-    pub use crate::expiry::Removal;
+    pub use crate::expiry::{DeadlineWatcher, Removal};
     pub use crate::ids::{EntryId, EntryIndex, Position, SegmentId, ShardId, Term};
     pub use crate::log::commit::gathering_time;
     pub use crate::log::misses::{Misses, Waiting};

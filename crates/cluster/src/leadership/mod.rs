@@ -7,8 +7,10 @@
 //! | `failed_transfers.rs` | nodes that did not take over in time |
 //! | `fitness.rs` | whether a node may be given the leadership of a shard |
 //! | `time_marks.rs` | the time up to which a shard may show keys as expired, replicated with the shard |
+//! | `deadlines.rs` | when the keys of each shard expire next |
 //! | `reports.rs` | what this node reports on the groups that it leads |
 
+mod deadlines;
 pub(crate) mod failed_transfers;
 pub(crate) mod fitness;
 pub(crate) mod reports;

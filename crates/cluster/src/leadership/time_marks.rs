@@ -26,7 +26,10 @@
 //! Before a transfer of leadership, the old leader waits until its clock has reached the mark. So
 //! no key expires early.
 //!
-//! Marks are kept only while there are keys that expire. The first such key may be shown as expired
+//! A mark also *covers* the time up to the [next deadline](super::deadlines) of its shard, as no
+//! further key expires before that. So the clock stops only there, and an idle shard writes no marks.
+//!
+//! A key that is written to an idle shard, or is the first one with a deadline, may be shown as expired
 //! without a mark for up to [`INTERVAL`]; an election takes longer.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +44,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
+use crate::leadership::deadlines::Deadlines;
 use crate::local_shards::LocalShards;
 use crate::timeouts::PROMPT_TIMEOUT;
 use crate::{planted, reserved};
@@ -69,6 +73,7 @@ pub struct TimeMarks {
     store: KvStore,
     shards: Arc<LocalShards>,
     timing: Timing,
+    deadlines: Deadlines,
     /// Held while the led shards are read and the clock is set accordingly.
     setting: Mutex<()>,
     /// By shard, the latest mark proposed here. A mark never goes back, even if proposals overlap.
@@ -116,6 +121,7 @@ pub struct Refused {
 impl TimeMarks {
     pub fn new(store: KvStore, shards: Arc<LocalShards>, timing: Timing) -> TimeMarks {
         TimeMarks {
+            deadlines: Deadlines::new(store.clone(), Arc::clone(&shards)),
             store,
             shards,
             timing,
@@ -144,6 +150,12 @@ impl TimeMarks {
     /// Waits until the clock reaches the shard's mark, where the next leader's clock starts.
     /// Otherwise keys would expire early. This node answers meanwhile.
     pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
+        // No election separates the two leaders, so even the shortest lifetime needs a mark.
+        let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
+        if is_idle && self.store.may_expire() && self.shards.of(shard).is_ready() {
+            let next = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+            self.set(vec![(shard, next)]).await;
+        }
         self.leaving().insert(shard);
         let leaving = Leaving { marks: self, shard };
         let deadline = Instant::now() + self.timing.of(LEAD);
@@ -300,6 +312,7 @@ impl TimeMarks {
     pub fn retire_all(&self) {
         let _setting = self.setting();
         self.store.clock().set_ceiling(None);
+        self.deadlines.start_over();
         for (shard, _) in self.ready_marks() {
             self.shards.of(shard).retire();
             self.unready.lock().insert(shard);
@@ -309,6 +322,7 @@ impl TimeMarks {
     /// Raises the marks of the led shards that are nearly due. Returns the shards that this node
     /// cannot answer for.
     pub async fn keep(&self) -> Vec<Refused> {
+        self.deadlines.update(self.store.now().max(self.ahead(self.timing.of(LEAD))));
         if !self.store.clock().is_set() {
             return self.take_over_again().await;
         }
@@ -321,7 +335,7 @@ impl TimeMarks {
             (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
         let leaving = self.leaving().clone();
         let led = self.shards.led().filter(|shard| !leaving.contains(shard));
-        let led = led.filter(|shard| self.mark_or_none(*shard) < least);
+        let led = led.filter(|shard| self.covered(*shard) < least);
         self.set(led.map(|shard| (shard, next)).collect()).await;
         {
             let _setting = self.setting();
@@ -334,12 +348,18 @@ impl TimeMarks {
         self.take_over_again().await
     }
 
-    /// The marks of the shards that this node may answer for, now or once it has contact to a
-    /// majority again.
+    /// The time up to which the mark of a shard lets the clock run.
+    fn covered(&self, shard: ShardId) -> UnixMillis {
+        let mark = self.mark_or_none(shard);
+        if self.leaving().contains(&shard) { mark } else { self.deadlines.covered_by(shard, mark) }
+    }
+
+    /// What the marks cover in the shards that this node may answer for, now or once it has contact
+    /// to a majority again.
     fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
         let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
         let ready = shards.filter(|shard| self.shards.of(*shard).is_ready());
-        ready.map(|shard| (shard, self.mark_or_none(shard))).collect()
+        ready.map(|shard| (shard, self.covered(shard))).collect()
     }
 
     /// Requires a new takeover of a shard whose mark cannot be raised now: it would stop the clock

@@ -166,7 +166,7 @@ impl ReplicatedLog {
                 is_blind: false,
             };
             if let Some(deadline) = record.expires_at {
-                core.expirer.note(&change, deadline);
+                core.expirer.note(record.key, &change, deadline);
             }
             gathered.push(record.key, change);
             Ok(())

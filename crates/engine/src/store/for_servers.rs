@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::clock::ExpiryClock;
 use crate::compaction::{Compacted, Progress};
 use crate::disk::{Disk, DiskLock};
 use crate::error::{Error, Result};
-use crate::expiry::{self, Removal};
+use crate::expiry::{self, DeadlineWatcher, Removal};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
@@ -133,6 +134,11 @@ impl KvStore {
     /// them either way.
     pub fn set_removal(&self, removal: Removal) {
         self.core().expirer.soon.set_removal(removal);
+    }
+
+    /// Reports deadlines to `watcher`, instead of an earlier one.
+    pub fn set_deadline_watcher(&self, watcher: Arc<dyn DeadlineWatcher>) {
+        self.core().expirer.watching.set(watcher);
     }
 
     /// As [`compact`](KvStore::compact), and reports progress.

@@ -344,7 +344,7 @@ impl BatchWriter {
                 is_blind,
             };
             if let Some(deadline) = expires_at {
-                self.expirer.note(&change, deadline);
+                self.expirer.note(operation.key, &change, deadline);
             }
             changes.push(change);
         };

@@ -1,12 +1,17 @@
 //! A cluster with many shards and no clients.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding};
+use aryavarth::{UnixMillis, WriteBatch};
+use aryavarth_replication::Basis;
+use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding, Slot};
 
-use super::harness::{Place, await_stable};
+use super::harness::{Place, Running, await_stable, replicated};
+use super::lives::{all, three};
 use super::world::World;
 use crate::Start;
+use crate::reserved::group_of;
 use crate::status::Condition;
 
 /// Enough for a pause that is longer than the heartbeat interval.
@@ -46,4 +51,110 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     assert!((0..=SHARDS).map(ShardId).all(is_served));
     wait(3);
     assert_eq!(member.known().summary.state, Condition::AtRisk);
+}
+
+/// One key for each of three shards.
+const KEYS: [&str; 3] = ["b", "c", "a"];
+
+fn shard_of(places: &[Place], key: &str) -> ShardId {
+    group_of(places[0].running().shards.slots(), key.as_bytes())
+}
+
+fn leader_of<'p>(places: &'p [Place], key: &str) -> &'p Running<'p> {
+    let mut running = places.iter().map(Place::running);
+    running.find(|it| it.leads(shard_of(places, key))).unwrap()
+}
+
+fn wait(places: &[Place], seconds: u64) {
+    places[0].running().run(tokio::time::sleep(Duration::from_secs(seconds)));
+}
+
+/// Writes a key that expires after so many seconds. Returns its deadline.
+fn write_expiring(places: &[Place], key: &str, seconds: u64) -> UnixMillis {
+    let leader = leader_of(places, key);
+    let deadline = UnixMillis(leader.store.now().0 + seconds * 1000);
+    let mut batch = WriteBatch::new();
+    batch.set_expiring(key, "v", deadline);
+    let group = leader.shards.of(shard_of(places, key)).group().unwrap();
+    leader.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
+    replicated(&all(places), key, "v");
+    deadline
+}
+
+/// Three nodes whose shards each have a key that expires in an hour.
+fn three_with_deadlines(world: &World) -> Vec<Place<'_>> {
+    let places = three(world);
+    for key in KEYS {
+        write_expiring(&places, key, 3600);
+    }
+    for place in &places {
+        place.running().store.sweep_expired().unwrap();
+    }
+    wait(&places, 2);
+    places
+}
+
+/// The entries that the shard of each key gets during `work`.
+fn entries_during(places: &[Place], work: impl FnOnce()) -> [u64; 3] {
+    let last = |key| {
+        let group = leader_of(places, key).shards.of(shard_of(places, key)).group().unwrap();
+        group.status().last.unwrap().0
+    };
+    let before = KEYS.map(last);
+    work();
+    [0, 1, 2].map(|at| last(KEYS[at]) - before[at])
+}
+
+fn mark_of(places: &[Place], key: &str) -> UnixMillis {
+    leader_of(places, key).member().clocks.mark(shard_of(places, key)).unwrap().unwrap_or_default()
+}
+
+#[test]
+fn only_shards_with_a_near_deadline_or_with_commands_write_time_marks() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three_with_deadlines(&world);
+    let leader = leader_of(&places, KEYS[0]);
+    let began = leader.store.now();
+    assert_eq!(entries_during(&places, || wait(&places, 10)), [0; 3]);
+    assert!(leader.store.now().0 >= began.0 + 9_900, "the clock runs on");
+
+    let entries = entries_during(&places, || {
+        let deadline = write_expiring(&places, KEYS[0], 5);
+        world.eventually("the key expires", || leader.value(KEYS[0]).is_none().then_some(()));
+        assert!(mark_of(&places, KEYS[0]) >= deadline);
+        assert!(leader.store.now().0 <= deadline.0 + 20, "it expires in time");
+        wait(&places, 10);
+    });
+    assert!(matches!(entries, [2..=5, 0, 0]), "{entries:?}");
+
+    leader.shards.count_command(Slot::of(KEYS[0].as_bytes()));
+    let entries = entries_during(&places, || wait(&places, 5));
+    assert!(matches!(entries, [4..=8, 0, 0]), "{entries:?}");
+    assert_eq!(entries_during(&places, || wait(&places, 5)), [0; 3]);
+}
+
+#[test]
+fn an_idle_leader_without_a_majority_answers_nothing_beyond_its_mark() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three_with_deadlines(&world);
+    let (shard, deadline) = (shard_of(&places, KEYS[0]), write_expiring(&places, KEYS[0], 5));
+    places.retain(|place| place.running().leads(shard));
+    let leader = places[0].running();
+    world.eventually("the key expires", || (leader.store.now() >= deadline).then_some(()));
+    assert!(!leader.shards.of(shard).is_ready());
+}
+
+#[test]
+fn the_next_leader_of_an_idle_shard_starts_after_what_the_last_one_showed() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three_with_deadlines(&world);
+    wait(&places, 3);
+    let (shard, leader) = (shard_of(&places, KEYS[0]), leader_of(&places, KEYS[0]));
+    let shown = leader.store.now();
+    assert!(mark_of(&places, KEYS[0]) < shown);
+    drop(leader.run(leader.member().clocks.run_out(shard)));
+    assert!(mark_of(&places, KEYS[0]) >= shown);
 }

@@ -18,7 +18,7 @@ use crate::placement::orders;
 use crate::reserved::{TOPOLOGY, clock_key, group_of};
 use crate::shards::log_purge::LogPurger;
 
-fn three(world: &World) -> Vec<Place<'_>> {
+pub fn three(world: &World) -> Vec<Place<'_>> {
     let mut places: Vec<Place> = (0..3).map(|_| Place::new(world)).collect();
     places[0].start(found()).unwrap();
     for joiner in 1..3 {
@@ -29,7 +29,7 @@ fn three(world: &World) -> Vec<Place<'_>> {
     places
 }
 
-fn all<'a>(places: &'a [Place]) -> Vec<&'a Place<'a>> {
+pub fn all<'a>(places: &'a [Place]) -> Vec<&'a Place<'a>> {
     places.iter().collect()
 }
 

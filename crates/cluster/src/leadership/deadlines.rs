@@ -1,0 +1,197 @@
+//! When the keys of each shard expire next. Until then, a shard needs no new time mark.
+//!
+//! ```text
+//!  writes ────┐             ┌─ near: its second, by range of slots
+//!  the sweep ─┴─▶ deadline ─┴─ far:  only the earliest of all, found again by each pass
+//! ```
+//!
+//! Deadlines are too early or too many, rather than missing: those of removed keys stay, and any
+//! key may expire at once until the sweep has made a whole pass.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aryavarth::{DeadlineWatcher, KvStore, UnixMillis};
+use aryavarth_topology::{ShardCount, ShardId};
+use parking_lot::Mutex;
+
+use crate::local_shards::LocalShards;
+use crate::reserved;
+use crate::slots::Slots;
+
+const SECOND: u64 = 1000;
+/// Deadlines within this many milliseconds are near. Longer than two passes of the sweep.
+const HORIZON: u64 = 90 * SECOND;
+/// A range counts as expiring for this many seconds after a command. The store does not know the
+/// deadlines inside values, and a key may live for less than the time between two updates.
+const SECONDS_IN_USE: u64 = 3;
+/// Seconds for which a past deadline is kept. By then, a leader has covered it or has retired.
+const SECONDS_KEPT: u64 = 15;
+
+/// The deadlines of a store, as of the last [`update`](Deadlines::update).
+#[derive(Debug)]
+pub struct Deadlines {
+    store: KvStore,
+    shards: Arc<LocalShards>,
+    reports: Arc<Reports>,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    /// By range of slots, the seconds in which keys expire.
+    seconds: Vec<BTreeSet<u64>>,
+    /// `seconds` is complete up to this time.
+    until: u64,
+}
+
+impl Default for Known {
+    fn default() -> Known {
+        Known { seconds: vec![BTreeSet::new(); usize::from(ShardCount::MAX.get()) + 1], until: 0 }
+    }
+}
+
+/// What the store has reported.
+#[derive(Debug)]
+struct Reports {
+    slots: Arc<Slots>,
+    /// Later deadlines are far.
+    near_until: AtomicU64,
+    /// Ranges and seconds since the last update.
+    near: Mutex<BTreeSet<(ShardId, u64)>>,
+    /// The earliest far deadline since the last pass.
+    far: AtomicU64,
+    /// The same during that pass; 0 before it. Locked while a pass ends.
+    far_in_last_pass: Mutex<u64>,
+}
+
+impl DeadlineWatcher for Reports {
+    fn found(&self, key: &[u8], deadline: UnixMillis) {
+        if deadline.0 <= self.near_until.load(Ordering::Relaxed)
+            && let Some(ranges) = self.slots.most()
+        {
+            self.near.lock().insert((reserved::range_of(ranges, key), deadline.0 / SECOND));
+        } else if deadline.0 < self.far.load(Ordering::SeqCst) {
+            self.far.fetch_min(deadline.0, Ordering::SeqCst);
+        }
+    }
+
+    fn swept(&self) {
+        let mut last = self.far_in_last_pass.lock();
+        *last = self.far.swap(u64::MAX, Ordering::SeqCst);
+    }
+}
+
+impl Reports {
+    fn earliest_far(&self) -> u64 {
+        let last = self.far_in_last_pass.lock();
+        self.far.load(Ordering::SeqCst).min(*last)
+    }
+}
+
+impl Deadlines {
+    pub fn new(store: KvStore, shards: Arc<LocalShards>) -> Deadlines {
+        let reports = Arc::new(Reports {
+            slots: Arc::clone(shards.slots()),
+            near_until: AtomicU64::new(0),
+            near: Mutex::default(),
+            far: AtomicU64::new(u64::MAX),
+            far_in_last_pass: Mutex::new(0),
+        });
+        let deadlines = Deadlines { store, shards, reports, known: Mutex::default() };
+        deadlines.start_over();
+        deadlines
+    }
+
+    /// Forgets everything. After the clock was set back, forgotten deadlines may lie ahead again.
+    pub fn start_over(&self) {
+        let mut known = self.known.lock();
+        *known = Known::default();
+        self.store.set_deadline_watcher(Arc::clone(&self.reports) as Arc<dyn DeadlineWatcher>);
+        *self.reports.far_in_last_pass.lock() = 0;
+    }
+
+    /// Takes the new reports and commands. They are trusted up to `limit`, as more writes may follow.
+    pub fn update(&self, limit: UnixMillis) {
+        let mut known = self.known.lock();
+        let now = self.store.now().0;
+        // Read first: a deadline is reported as near before it stops counting as far.
+        known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
+        self.reports.near_until.store(now + HORIZON, Ordering::Relaxed);
+        let second = now / SECOND;
+        for seconds in &mut known.seconds {
+            while seconds.first().is_some_and(|first| first + SECONDS_KEPT < second) {
+                seconds.pop_first();
+            }
+        }
+        let near = std::mem::take(&mut *self.reports.near.lock());
+        for (range, second) in near {
+            if let Some(seconds) = known.seconds.get_mut(usize::from(range.0)) {
+                seconds.insert(second);
+            }
+        }
+        for range in self.shards.take_used() {
+            known.seconds[usize::from(range.0)].extend(second..=second + SECONDS_IN_USE);
+        }
+    }
+
+    /// The latest time at which only those keys of a shard have expired that had at `mark`.
+    pub fn covered_by(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
+        // A replicated server does not count its commands, and its one mark costs little.
+        let map = self.shards.slots().map().filter(|map| map.width(shard) < map.most().get());
+        let Some(ranges) = map.and_then(|map| map.numbers_of(shard)) else { return mark };
+        let known = self.known.lock();
+        let after_mark = mark.0.saturating_add(1) / SECOND..;
+        let next = |range: ShardId| {
+            let second = known.seconds[usize::from(range.0)].range(after_mark.clone()).next()?;
+            Some((second * SECOND).saturating_sub(1))
+        };
+        mark.max(UnixMillis(ranges.filter_map(next).fold(known.until, u64::min)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use aryavarth::disk::sim::SimDisk;
+    use aryavarth::{Maintenance, Options, WriteBatch};
+    use aryavarth_topology::{Sharding, Slot};
+
+    use super::*;
+
+    const MARK: UnixMillis = UnixMillis(1);
+    const NO_LIMIT: UnixMillis = UnixMillis(u64::MAX);
+
+    #[test]
+    fn a_mark_covers_the_time_before_the_next_deadline_that_its_shard_may_have() {
+        let disk = SimDisk::new();
+        let options = Options::tiny().maintenance(Maintenance::Manual).disk(Arc::new(disk.clone()));
+        let store = KvStore::open_with("/store", options).unwrap();
+        let deadline = (store.now().0 / SECOND + 3600) * SECOND;
+        store.write(WriteBatch::new().set_expiring("k", "v", UnixMillis(deadline))).unwrap();
+        let shards = Arc::<LocalShards>::default();
+        shards.slots().set_sharding(Sharding::Fixed(ShardCount::new(2).unwrap()));
+        let deadlines = Deadlines::new(store.clone(), Arc::clone(&shards));
+        let own = shards.slots().owner_of(Slot::of(b"k"));
+        let covered = |mark, limit| {
+            deadlines.update(limit);
+            [own, ShardId(3 - own.0)].map(|shard| deadlines.covered_by(shard, mark).0)
+        };
+        assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2], "the key is not found yet");
+
+        store.sweep_expired().unwrap();
+        assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1; 2], "a far key may be in any shard");
+        assert_eq!(covered(MARK, UnixMillis(7)), [7; 2]);
+
+        disk.advance(Duration::from_secs(3590));
+        assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1; 2]);
+        store.sweep_expired().unwrap();
+        assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1, u64::MAX - 1]);
+        assert_eq!(covered(UnixMillis(deadline + SECOND), NO_LIMIT), [u64::MAX - 1; 2]);
+
+        deadlines.start_over();
+        assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2]);
+    }
+}
