@@ -19,13 +19,14 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Bound;
 
-use aryavarth::{Effect, KeyspaceNumber, Operation, ValueTag, WriteBatch};
+use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
 use aryavarth_topology::ELEMENTS;
 use aryavarth_values::elements::{CollectionId, is_inserted_item};
 use aryavarth_values::list::End;
 use aryavarth_values::stream::BlockSummary;
 
 pub use self::order::ElementOrder;
+use super::replaced::effect_of;
 use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted};
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
@@ -140,9 +141,11 @@ impl State {
     /// As [`stage_element`](State::stage_element). `existed` is whether the element existed before,
     /// if the caller knows it. Then no command needs to search for it.
     pub fn change_element(&mut self, key: &[u8], value: Option<&[u8]>, existed: Option<bool>) {
-        let set = |value| Effect::Set { value, tag: ValueTag::PLAIN, expires_at: None };
-        let effect = value.map_or(Effect::Remove, set);
+        let effect = effect_of(value);
         let replaced = self.replaced_element(key, effect, existed);
+        if let Some(operation) = replaced.filter(|it| *it < self.open.before_request) {
+            self.open.replaced.save(&self.open.batch, operation);
+        }
         let Open { number, batch, overlay, .. } = &mut self.open;
         if !replaced.is_some_and(|operation| batch.replace(operation, effect)) {
             if let Some(existed) = existed {
@@ -383,6 +386,28 @@ mod tests {
         state.roll_back(savepoint);
         assert_eq!(changed_items(&mut state, id), [&first[..]]);
         assert_eq!(state.find_element(&first).and_then(|change| change.value), Some(&b"x"[..]));
+    }
+
+    #[test]
+    fn an_undone_request_restores_the_changes_that_it_has_replaced() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let mut state = write_queues.of(QueueId::FIRST).lock();
+        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        state.stage_element(&first, Some(b"a"));
+        state.stage_element(&second, Some(b"b"));
+        let (before, start) = (state.gathered(), state.begin_request());
+        state.stage_element(&first, Some(b"c"));
+        state.stage_element(&second, Some(b"longer"));
+        state.stage_element(&second, None);
+        assert_eq!(state.gathered().0, 2);
+        state.stage_element(&third, Some(b"d"));
+        state.stage_element(&second, Some(b"e"));
+        state.stage_element(&first, Some(b"longer"));
+        state.undo_request(start);
+        assert_eq!(state.gathered(), before);
+        for (key, value) in [(first, Some(&b"a"[..])), (second, Some(b"b")), (third, None)] {
+            assert_eq!(state.find_element(&key).and_then(|change| change.value), value);
+        }
     }
 
     #[test]

@@ -46,6 +46,7 @@ pub mod planted;
 mod propose;
 mod queues;
 mod raft_log;
+mod replaced;
 mod waiters;
 mod watch;
 
@@ -65,13 +66,14 @@ pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::locks::{Locked, Locks};
 pub use self::log::{Accepted, Log, Order, Proposed};
 pub use self::observer::{ClientId, Commands, Note, Observed, Observer, Recorder, Signal};
-pub use self::open_batch::{Savepoint, Staged};
+pub use self::open_batch::{RequestStart, Savepoint, Staged};
 pub use self::outcomes::{BatchError, BatchNumber, Outcomes};
 use self::overlay::Overlay;
 pub use self::queues::{
     BatchId, QueueGuard, QueueId, QueueIds, Routing, TouchedQueues, WriteQueues,
 };
 pub use self::raft_log::{CompletionSender, CompletionTask, RaftLog};
+use self::replaced::ReplacedElements;
 pub use self::waiters::{Awaited, Change, Waiter, Waiters, WrittenKey};
 pub use self::watch::WatchFlag;
 use self::watch::Watches;
@@ -172,6 +174,9 @@ struct Open {
     batch: WriteBatch,
     /// Number of operations before the last savepoint. They must not be replaced.
     fixed: usize,
+    /// Number of operations before the last request. It saves those that it replaces.
+    before_request: usize,
+    replaced: ReplacedElements,
     overlay: Overlay,
     notes: Vec<Note>,
     /// Bytes of the descriptions among the notes, including those that were taken back.
@@ -211,6 +216,8 @@ impl WriteQueue {
                 number: BatchNumber::FIRST,
                 batch: WriteBatch::new(),
                 fixed: 0,
+                before_request: 0,
+                replaced: ReplacedElements::default(),
                 overlay: Overlay::default(),
                 notes: Vec::new(),
                 described: 0,

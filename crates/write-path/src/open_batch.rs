@@ -27,6 +27,13 @@ pub struct Savepoint {
     raised_watches: usize,
 }
 
+/// Where the writes of a request begin.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestStart {
+    pub batch: BatchId,
+    savepoint: Savepoint,
+}
+
 /// How an effect was added to the open batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Staged {
@@ -189,6 +196,27 @@ impl State {
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
         self.open.fixed = self.open.batch.len();
+        self.position()
+    }
+
+    /// Called before the first write of a request. Unlike after a [`savepoint`](State::savepoint), its changes
+    /// of elements may replace earlier ones.
+    #[inline]
+    pub fn begin_request(&mut self) -> RequestStart {
+        self.open.before_request = self.open.batch.len();
+        self.open.replaced.clear();
+        RequestStart { batch: self.open_batch(), savepoint: self.position() }
+    }
+
+    /// Takes back the effects of the last request. The queue must have stayed locked since its start.
+    pub fn undo_request(&mut self, start: RequestStart) {
+        assert_eq!(self.open_batch(), start.batch, "all effects of a request are in one batch");
+        self.roll_back(start.savepoint);
+        self.open.replaced.restore(&mut self.open.batch);
+    }
+
+    #[inline]
+    fn position(&self) -> Savepoint {
         Savepoint {
             operations: self.open.batch.len(),
             notes: self.open.notes.len(),
@@ -212,7 +240,7 @@ impl State {
     /// Takes the open batch out with its notes, instead of proposing it.
     pub fn take_open(&mut self) -> (WriteBatch, Vec<Note>) {
         self.open.overlay.clear();
-        (self.open.fixed, self.open.described) = (0, 0);
+        (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         self.elements = UncommittedElements::default();
         (std::mem::take(&mut self.open.batch), std::mem::take(&mut self.open.notes))
     }

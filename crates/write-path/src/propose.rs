@@ -148,7 +148,7 @@ impl State {
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
         self.watches.keep_raised();
-        (self.open.fixed, self.open.described) = (0, 0);
+        (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         if self.chain_state == ChainState::Broken {
             self.take_back(&batch);
             return self.refused(number, BatchError::NotLed);

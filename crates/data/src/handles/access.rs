@@ -4,7 +4,7 @@ use crate::Data;
 use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{QueueGuard, QueueId, State, WriteQueue};
+use aryavarth_write_path::{QueueGuard, QueueId, RequestStart, State, WriteQueue};
 
 use super::attempt::Attempt;
 use super::changes::OpenChange;
@@ -42,6 +42,8 @@ pub struct DataAccess<'s> {
     pub reader: Reader<'s>,
     pub clock: ReadClock,
     pub attempt: Attempt,
+    /// Set by the first write of the current request. Its queue stays locked from then on.
+    first_write: Option<RequestStart>,
     /// What a long command reads instead of the newest state.
     pub snapshot: Option<Snapshot>,
     /// The database of the current command.
@@ -108,6 +110,7 @@ impl<'s> DataAccess<'s> {
             reader: data.store.reader(),
             clock,
             attempt: Attempt::NONE,
+            first_write: None,
             lookups,
             has_found_collection: false,
             tally: Tally::default(),
@@ -139,6 +142,9 @@ impl<'s> DataAccess<'s> {
     pub fn begin_command(&mut self, mode: Mode) {
         self.unwritten = 0;
         self.may_make_room = mode == Mode::Single;
+        if mode == Mode::Single {
+            self.first_write = None;
+        }
         self.has_written = false;
         self.has_looked_up = false;
         self.element_reads = ElementReads::ON_WORKER;
@@ -213,17 +219,28 @@ impl<'s> DataAccess<'s> {
     /// Called before anything is added to the open batch of a queue.
     #[inline]
     pub(super) fn note_write(&mut self, queue_id: QueueId) {
-        if self.attempt.is_running() {
-            self.attempt.note_write(self.guard.lock_as_reader(queue_id, &mut self.reader));
+        if self.first_write.is_none() {
+            self.first_write = Some(self.queue(queue_id).begin_request());
         }
+    }
+
+    /// Called when the open batch is proposed. The request has written nothing visible until then.
+    pub(super) fn note_proposed(&mut self) {
+        self.first_write = None;
+    }
+
+    /// Takes back the writes of the current request. Returns whether it had any.
+    #[cold]
+    pub fn undo_writes(&mut self) -> bool {
+        let Some(start) = self.first_write.take() else { return false };
+        self.queue(start.batch.queue_id).undo_request(start);
+        true
     }
 
     /// Ends the [`Attempt`]. Takes its writes back if it has missed a record.
     pub fn end_attempt(&mut self) {
-        if let Some((batch, savepoint)) = self.attempt.end() {
-            let state = self.queue(batch.queue_id);
-            assert_eq!(state.open_batch(), batch, "all effects of a request are in one batch");
-            state.roll_back(savepoint);
+        if std::mem::replace(&mut self.attempt, Attempt::NONE).has_missed() {
+            self.undo_writes();
         }
     }
 }

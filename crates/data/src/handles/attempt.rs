@@ -10,24 +10,21 @@
 //! code for this, and none can hide a miss by ignoring an error.
 
 use aryavarth::{Misses, Waiting};
-use aryavarth_write_path::{BatchId, Savepoint, State};
 
 use crate::error::{CommandResult, Needs};
 
-/// Whether the reads of the current request may wait, and where its writes begin.
+/// Whether the reads of the current request may wait.
 #[derive(Debug)]
 pub struct Attempt {
     waiting: Waiting,
-    /// The open batch before the first write. Its queue stays locked from then on.
-    before_writes: Option<(BatchId, Savepoint)>,
 }
 
 impl Attempt {
     /// Outside of an attempt, reads wait.
-    pub(super) const NONE: Attempt = Attempt { waiting: Waiting::Allowed, before_writes: None };
+    pub(super) const NONE: Attempt = Attempt { waiting: Waiting::Allowed };
 
     pub fn begin(&mut self) {
-        *self = Attempt { waiting: Waiting::Refused, ..Attempt::NONE };
+        self.waiting = Waiting::Refused;
     }
 
     #[inline]
@@ -52,21 +49,5 @@ impl Attempt {
     /// During an attempt. The request then runs again without one, on another thread if it can.
     pub(super) fn abandon(&self) -> CommandResult {
         if self.is_running() { Err(Needs::BlockingReads.into()) } else { Ok(()) }
-    }
-
-    /// Called during the attempt, before anything is added to the open batch.
-    pub(super) fn note_write(&mut self, state: &mut State) {
-        self.before_writes.get_or_insert_with(|| (state.open_batch(), state.savepoint()));
-    }
-
-    /// Called when the open batch is proposed. The request has written nothing visible until then.
-    pub(super) fn note_proposed(&mut self) {
-        self.before_writes = None;
-    }
-
-    /// Ends the attempt. After a miss, returns where its writes begin.
-    pub(super) fn end(&mut self) -> Option<(BatchId, Savepoint)> {
-        let ended = std::mem::replace(self, Attempt::NONE);
-        ended.before_writes.filter(|_| ended.has_missed())
     }
 }
