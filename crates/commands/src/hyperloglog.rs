@@ -5,7 +5,6 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
-use aryavarth_containment::contain;
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::distinct_keys::DistinctKeys;
@@ -68,16 +67,13 @@ pub(super) const COMMANDS: &[Command] = &[
 const TESTED_ELEMENTS: u64 = 100_000;
 const LARGEST_DEVIATION: u64 = 5;
 
-/// Names contained work: a client can store any bytes as the registers.
-const WORK: &str = "HyperLogLog";
-
 /// The HyperLogLog at `key`, and its deadline.
 fn load(
     cx: &mut Context<'_, '_>,
     key: &[u8],
 ) -> Result<Option<(HyperLogLog, Option<UnixMillis>)>, CommandError> {
     let Some(value) = cx.string(key).value()? else { return Ok(None) };
-    Ok(Some((contain(WORK, || HyperLogLog::new(value.bytes))??, value.expires_at)))
+    Ok(Some((HyperLogLog::new(value.bytes)?, value.expires_at)))
 }
 
 fn store(
@@ -95,7 +91,7 @@ fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let mut is_changed = value.is_none();
     let value = value.get_or_insert_default();
     for element in args.iter().skip(2) {
-        is_changed |= contain(WORK, || value.add(element))??;
+        is_changed |= value.add(element)?;
     }
     if is_changed {
         value.outdate();
@@ -109,11 +105,11 @@ fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let estimate = if args.len() == 2 {
         let found = load(cx, &args[1])?;
-        contain(WORK, || found.map_or(Ok(0), |(value, _)| value.estimate()))??
+        found.map_or(Ok(0), |(value, _)| value.estimate())?
     } else {
         cx.see_uncommitted();
         let (registers, _) = merged(cx, args.from(1))?;
-        contain(WORK, || registers.estimate())?
+        registers.estimate()
     };
     reply.integer(estimate.cast_signed());
     Ok(())
@@ -124,7 +120,7 @@ fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool),
     let (mut registers, mut is_dense) = (Registers::default(), false);
     for key in DistinctKeys::of(keys.iter()).keys {
         if let Some((value, _)) = load(cx, key)? {
-            contain(WORK, || value.merge_into(&mut registers))??;
+            value.merge_into(&mut registers)?;
             is_dense |= value.is_dense();
         }
     }
@@ -137,9 +133,9 @@ fn pfmerge(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     let (value, expires_at) = load(cx, &args[1])?.unzip();
     let mut value = value.unwrap_or_default();
     if is_dense {
-        contain(WORK, || value.make_dense())??;
+        value.make_dense()?;
     }
-    contain(WORK, || value.merge(&registers))??;
+    value.merge(&registers)?;
     value.outdate();
     store(cx, &args[1], &value, expires_at.flatten())?;
     reply.ok();

@@ -1,7 +1,8 @@
 //! Panics for tests. Shipped builds lack the feature `simulation`.
 //!
 //! The variable `PLANTED_CONTAINED_PANICS` names a file. Contained work panics at its end if its subject
-//! begins with a line of that file. The line `uncontained` stands for all calls back into the server.
+//! begins with a line of that file. That of a command is its name.
+//! The line `uncontained` stands for all calls back into the server.
 
 use std::fmt::Display;
 use std::path::PathBuf;

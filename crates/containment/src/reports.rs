@@ -12,7 +12,7 @@ static COUNTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 /// Whether the log gets a contained panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// It does.
+    /// The panic is logged.
     Logged {
         /// The number of panics at its place so far.
         times: u64,

@@ -110,6 +110,11 @@ impl CommandError {
         matches!(self, CommandError::Text(text) if text.starts_with("WRONGTYPE "))
     }
 
+    /// Whether contained work has panicked. Unlike other limits, that may leave half of a command's writes.
+    pub fn is_panic(&self) -> bool {
+        matches!(self, CommandError::Limit(text) if *text == Panicked.to_string())
+    }
+
     /// A fixed text, with its code: `ERR …`.
     pub const fn text(text: &'static str) -> CommandError {
         CommandError::Text(Cow::Borrowed(text))

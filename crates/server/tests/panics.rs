@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use aryavarth::disk::OsDisk;
 use aryavarth::disk::sim::PanickingDisk;
 use aryavarth_cluster::Start;
+use aryavarth_containment::{contain, note_panic};
 use aryavarth_os::logging;
 use aryavarth_os::panics::end_process_on_panic;
 use aryavarth_server::{start_node, start_on};
@@ -104,8 +105,9 @@ fn a_panic_that_fires_once_fails_a_test_that_asserts_nothing() {
 #[test]
 fn the_harness_sees_a_contained_panic_and_a_call_back_ends_the_process() {
     for (subject, request, report) in [
-        ("JSON", "JSON.GET json", "thread panicked, its work fails"),
+        ("json", "JSON.GET json", "thread panicked, its work fails"),
         ("uncontained", "JSON.GET json", "thread panicked, process ends"),
+        ("uncontained", "SET key 1", "thread panicked, process ends"),
         ("uncontained", "FT.SEARCH index *", "thread panicked, process ends"),
         ("uncontained", "EVAL redis.pcall('PING') 0", "thread panicked, process ends"),
     ] {
@@ -123,6 +125,18 @@ fn the_harness_sees_a_contained_panic_and_a_call_back_ends_the_process() {
         let text = failure.unwrap_err().downcast::<String>().unwrap();
         assert!(text.contains(report), "{request}: {text}");
     }
+}
+
+#[test]
+fn a_panic_in_the_code_of_the_store_is_never_contained() {
+    let is_fatal = |name: &str| {
+        let place = file!().replace("server", name);
+        let mut is_fatal = false;
+        let _ = contain("test", || is_fatal = note_panic(&place).is_none());
+        is_fatal
+    };
+    assert!(["engine", "write-path", "raft", "replication", "cluster"].into_iter().all(is_fatal));
+    assert!(!is_fatal("values"));
 }
 
 #[test]

@@ -20,6 +20,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Bound;
 
 use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
+use aryavarth_containment::uncontained;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_values::elements::{CollectionId, is_inserted_item};
 use aryavarth_values::list::End;
@@ -141,6 +142,10 @@ impl State {
     /// As [`stage_element`](State::stage_element). `existed` is whether the element existed before,
     /// if the caller knows it. Then no command needs to search for it.
     pub fn change_element(&mut self, key: &[u8], value: Option<&[u8]>, existed: Option<bool>) {
+        uncontained(|| self.add_change(key, value, existed));
+    }
+
+    fn add_change(&mut self, key: &[u8], value: Option<&[u8]>, existed: Option<bool>) {
         let effect = effect_of(value);
         let replaced = self.replaced_element(key, effect, existed);
         if let Some(operation) = replaced.filter(|it| *it < self.open.before_request) {

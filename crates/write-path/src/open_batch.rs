@@ -1,6 +1,7 @@
 //! The open batch: adds effects, replaces earlier ones, and takes them back.
 
 use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
+use aryavarth_containment::uncontained;
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::changes_head;
 
@@ -77,16 +78,18 @@ impl State {
         effect: Effect<'_>,
         change: Change,
     ) -> Staged {
-        let replaced = match effect {
-            Effect::Set { value, .. } => self.replaced(first, keyspace, key, value.len()),
-            Effect::Remove => None,
-        };
-        self.touched(keyspace, key, change);
-        if replaced.is_some_and(|number| self.open.batch.replace(number, effect)) {
-            return Staged::Replaced;
-        }
-        self.open.batch.in_keyspace(keyspace).push(key, effect);
-        Staged::Added
+        uncontained(|| {
+            let replaced = match effect {
+                Effect::Set { value, .. } => self.replaced(first, keyspace, key, value.len()),
+                Effect::Remove => None,
+            };
+            self.touched(keyspace, key, change);
+            if replaced.is_some_and(|number| self.open.batch.replace(number, effect)) {
+                return Staged::Replaced;
+            }
+            self.open.batch.in_keyspace(keyspace).push(key, effect);
+            Staged::Added
+        })
     }
 
     /// The operation of the open batch, `first` or later, that a value of `length` bytes for `key`

@@ -11,7 +11,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine"),
     ("cli", "backup client engine exit resp search settings topology values"),
     ("client", "resp topology"),
-    ("commands", "acl containment data engine json resp settings topology values"),
+    ("commands", "acl data engine json resp settings topology values"),
     (
         "connections",
         "acl cluster data engine mio os replication resp settings topology values write-path",
@@ -43,7 +43,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("sim", "cluster engine replication server settings testkit topology values"),
     ("topology", "engine"),
     ("values", "engine resp topology"),
-    ("write-path", "engine cluster replication resp settings topology values"),
+    ("write-path", "containment engine cluster replication resp settings topology values"),
 ];
 
 /// Libraries that a crate may use only if its row above names them.

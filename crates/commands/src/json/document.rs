@@ -1,6 +1,5 @@
 //! Opens and saves a document, and counts the work on it.
 
-use aryavarth_containment::{contain, uncontained};
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
 use aryavarth_data::handles::value::ValueAt;
@@ -39,20 +38,19 @@ impl From<JsonError> for Failure {
 }
 
 /// Runs `work` with a budget that checks the memory of the command, and moves long work to another thread.
-/// A panic in it is an error.
 pub(super) fn counted<R>(
     cx: &mut Context<'_, '_>,
     work: impl FnOnce(&mut Budget<'_>) -> Result<R, Failure>,
 ) -> Result<R, CommandError> {
     let mut refusal = None;
     let mut grant = |need| {
-        let granted = uncontained(|| match need {
+        let granted = match need {
             Need::Time => cx.work().expect_much(),
             Need::Memory(bytes) => cx.reserve(bytes),
-        });
+        };
         granted.map_err(|error| refusal = Some(error)).is_ok()
     };
-    let outcome = contain("JSON", || work(&mut Budget::new(&mut grant)))?;
+    let outcome = work(&mut Budget::new(&mut grant));
     outcome.map_err(|Failure(error)| refusal.unwrap_or(error))
 }
 

@@ -2,6 +2,7 @@
 
 use crate::Data;
 use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
+use aryavarth_containment::uncontained;
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{QueueGuard, QueueId, RequestStart, State, WriteQueue};
@@ -188,7 +189,7 @@ impl<'s> DataAccess<'s> {
     /// waits for all readers.
     pub fn proposing<R>(&mut self, queue_id: QueueId, work: impl FnOnce(&mut State) -> R) -> R {
         let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
-        self.reader.interrupted(|| work(state))
+        uncontained(|| self.reader.interrupted(|| work(state)))
     }
 
     /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it only

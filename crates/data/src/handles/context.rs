@@ -20,6 +20,7 @@ use aryavarth::{
 use aryavarth_acl::Opening;
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_containment::uncontained_read;
 use aryavarth_heap::Exemption;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
@@ -480,11 +481,13 @@ impl<'c, 's> Context<'c, 's> {
         }
         // A lookup may fill the record cache, which has a budget of its own.
         let exemption = Exemption::begin();
-        let take = |entry: EntryRef<'_>| exemption.except(|| take(entry));
-        let found = match &self.access.snapshot {
-            None => self.access.attempt.waiting().during(|| self.access.reader.read(key, take)),
-            Some(snapshot) => snapshot.read_entry(self.access.keyspace, key, take),
-        };
+        let found = uncontained_read(|caller| {
+            let take = |entry: EntryRef<'_>| caller.resume(|| exemption.except(|| take(entry)));
+            match &self.access.snapshot {
+                None => self.access.attempt.waiting().during(|| self.access.reader.read(key, take)),
+                Some(snapshot) => snapshot.read_entry(self.access.keyspace, key, take),
+            }
+        });
         drop(exemption);
         found.map(Option::flatten).map_err(|error| {
             if let Some(cluster) = &self.access.data.cluster {

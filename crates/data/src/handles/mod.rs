@@ -23,6 +23,7 @@
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
 //! | `attempt` | runs a request without waiting for the disk, and takes it back after a miss |
+//! | `contained` | turns a panic of a command into an error, and takes its writes back |
 //! | `tally` | counts a request once, however often it runs |
 //! | `copies` | limits the memory of a command |
 //! | `distinct_keys` | the keys of a request without repetitions |
@@ -43,6 +44,7 @@ pub mod awaited_keys;
 pub mod batch_limits;
 pub mod changes;
 pub mod collections;
+mod contained;
 pub mod context;
 pub mod copies;
 mod difference;

@@ -2,7 +2,6 @@
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_containment::contain;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::sealed;
 use aryavarth_values::rdb::{self, DumpError};
@@ -23,7 +22,6 @@ const MAX_UNPACKED_ON_WORKER: usize = 1 << 20;
 
 /// The first byte of the payload of a string.
 const STRING: u8 = 0;
-const PAYLOAD: &str = "payload of RESTORE";
 const RESTORE: Event = (KeyEvents::GENERIC, "restore");
 
 /// See [`KeyAt::restore`](super::key::KeyAt::restore).
@@ -59,9 +57,7 @@ fn unpack(
         None => decode(cx, payload, charge)?,
         Some(Err(_)) => return Err(CommandError::because(DumpError::VersionOrChecksum)),
         // The elements of a large collection are not in the payload.
-        Some(Ok((tag, bytes))) => {
-            contain(PAYLOAD, || types::is_valid(tag, &bytes))?.then_some((tag, bytes))
-        }
+        Some(Ok((tag, bytes))) => types::is_valid(tag, &bytes).then_some((tag, bytes)),
     };
     unpacked.ok_or_else(|| CommandError::because(DumpError::Format))
 }
@@ -80,12 +76,10 @@ fn decode(
     };
     let (mut most, mut needed) = (MAX_UNPACKED_ON_WORKER, 0);
     loop {
-        let decoded = contain(PAYLOAD, || {
-            rdb::decode_charged(payload, longest, &mut |bytes| {
-                needed += bytes;
-                needed <= most && charge.take(bytes)
-            })
-        })?;
+        let decoded = rdb::decode_charged(payload, longest, &mut |bytes| {
+            needed += bytes;
+            needed <= most && charge.take(bytes)
+        });
         if decoded == Err(DumpError::Memory) && needed > most && most == MAX_UNPACKED_ON_WORKER {
             cx.work().expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
             // The commands of a source or a file are not charged.
@@ -99,6 +93,6 @@ fn decode(
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.data().store.clock());
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
-        return Ok(contain(PAYLOAD, || types::pack(object))?);
+        return Ok(types::pack(object));
     }
 }

@@ -10,7 +10,6 @@ use std::convert::Infallible;
 use std::marker::PhantomData;
 
 use aryavarth::UnixMillis;
-use aryavarth_containment::contain;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
@@ -81,7 +80,7 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             value.body = OpenBody::of(body);
             header
         };
-        let state = contain("stored value", || T::decode_stored(header.state))?;
+        let state = T::decode_stored(header.state);
         let state = state.filter(|it| it.body_length() == header.body_length);
         let value = ValueAt { expires_at, stored_length: header.body_length, ..value };
         Ok((Some(state.ok_or(MALFORMED)?), value))

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use aryavarth_connections::net::Workers;
+use aryavarth_containment::contain;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_values::dump;
@@ -152,6 +153,10 @@ impl<'d> Applier<'d> {
 /// # Errors
 /// What is wrong with the value.
 pub(crate) fn commands_for(item: Item) -> Result<Vec<Command>, String> {
+    contain("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
+}
+
+fn convert(item: Item) -> Result<Vec<Command>, String> {
     let command = match item {
         Item::More(piece) => return append(*piece),
         Item::Database(number) => Ok(cmd("SELECT").number(number)),

@@ -127,10 +127,9 @@ impl ServerContext<'_, '_> {
                 let mut context = self.data();
                 context.begin(args)?;
                 // A popped element exists only in the reply, so the command's own copy must not displace it.
-                let result = match is_write {
-                    true => reply.with_overdraft(|reply| handler(&mut context, args, reply)),
-                    false => handler(&mut context, args, reply),
-                };
+                let mut run =
+                    |reply: &mut Reply<'_>| context.contained(|cx| handler(cx, args, reply));
+                let result = if is_write { reply.with_overdraft(run) } else { run(reply) };
                 context.finish(result)
             }
             Handler::Server(handler) => {

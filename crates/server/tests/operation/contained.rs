@@ -62,11 +62,18 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
         ("search in i", "FT.INFO i"),
         ("results", "FT.SEARCH i a"),
         ("schema", "FT.CREATE other SCHEMA t TEXT"),
-        ("JSON", "JSON.GET j $"),
-        ("JSON", "JSON.NUMINCRBY j $ 1"),
-        ("stored value", "BF.EXISTS b 1"),
-        ("HyperLogLog", "PFADD p 1"),
-        ("payload of RESTORE", "RESTORE r 0 x"),
+        ("json", "JSON.GET j $"),
+        ("json", "JSON.NUMINCRBY j $ 1"),
+        ("bf", "BF.EXISTS b 1"),
+        ("pfadd", "PFADD p 1"),
+        ("restore", "RESTORE r 0 x"),
+        ("rpush", "RPUSH p 1"),
+        ("hset", "HSET p t a"),
+        ("sadd", "SADD p 1"),
+        ("zadd", "ZADD p 1 a"),
+        ("xadd", "XADD p * a 1"),
+        ("setbit", "SETBIT p 1 1"),
+        ("geoadd", "GEOADD p 1 1 a"),
         ("Lua", "EVAL return(redis.call('SET','before',1)) 0"),
     ];
     for (subject, line) in cases {
@@ -78,7 +85,7 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
         assert_error(&aborted, INTERNAL);
         assert_eq!(ask(&mut it.client, "EXISTS before other p r"), Reply::Integer(0), "{line}");
     }
-    it.plant("JSON");
+    it.plant("json");
     let script = "redis.call('SET','before',1) redis.pcall('JSON.GET','j')";
     assert_error(&it.client.ask(&["EVAL", script, "0"]).unwrap(), INTERNAL);
     assert_eq!(ask(&mut it.client, "EXISTS before"), Reply::Integer(0));
@@ -92,10 +99,99 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
     assert_eq!(it.client.info("aryavarth_contained_panics"), logged.to_string());
 }
 
+/// A pipeline fills one batch, in which a command may replace an element of an earlier one.
+#[test]
+fn a_command_that_panics_leaves_the_other_writes_of_its_batch() {
+    let mut it = Planted::start();
+    let (long, many) = ("x".repeat(9000), "1 ".repeat(6000) + "1");
+    for line in [format!("HSET h long {long} n 0 m 0"), format!("XADD s 1-1 long {long}")] {
+        run(&mut it.client, &line);
+    }
+    it.plant("hincrby\nhdel\nxdel\nlmove\nlpush\ndel");
+    let (divided, moved) = (format!("LPUSH new {long} {long}"), format!("LPUSH new {many}"));
+    let lines = [
+        ("HSET h n 5 m 5", "HINCRBY h n 1"),
+        ("HSET h m 6", "HINCRBY h m 1000"),
+        ("HSET h m 7", "HDEL h m n long"),
+        ("XADD s 2-1 a 1", "XDEL s 2-1"),
+        ("RPUSH list a", "LMOVE list new LEFT LEFT"),
+        ("SET a 1", divided.as_str()),
+        ("SET b 1", "DEL a b h s"),
+        ("SET c 1", moved.as_str()),
+    ];
+    let words = lines.iter().flat_map(|it| [it.0, it.1]).map(|it| it.split(' ').collect());
+    it.client.send_all(&words.collect::<Vec<Vec<_>>>()).unwrap();
+    for (kept, _) in lines {
+        assert!(!it.client.reply().unwrap().has_error(), "{kept}");
+        assert_error(&it.client.reply().unwrap(), INTERNAL);
+    }
+    let fields = ["5", "7"].map(|it| Reply::Bulk(it.into())).to_vec();
+    assert_eq!(ask(&mut it.client, "HMGET h n m"), Reply::Array(fields));
+    assert!(it.shows("XRANGE s 2 +", &format!("{:?}", Reply::Bulk(b"2-1".into()))));
+    for (line, count) in [("HLEN h", 3), ("XLEN s", 2), ("EXISTS a b c list", 4), ("EXISTS new", 0)]
+    {
+        assert_eq!(ask(&mut it.client, line), Reply::Integer(count), "{line}");
+    }
+}
+
+#[test]
+fn a_waiting_command_that_panics_takes_no_element() {
+    let mut it = Planted::start();
+    let mut waiting = it.server.client();
+    waiting.send(&["BLPOP", "list", "0"]).unwrap();
+    eventually("the client waits", || it.client.info("blocked_clients") == "1");
+    it.plant("blpop");
+    run(&mut it.client, "RPUSH list a");
+    assert_error(&waiting.reply().unwrap(), INTERNAL);
+    assert_eq!(ask(&mut it.client, "LLEN list"), Reply::Integer(1));
+}
+
+#[test]
+fn a_panic_in_a_library_that_loads_off_the_workers_is_contained() {
+    let mut it = Planted::start();
+    let library = "#!lua name=l\nlocal n = 0 for i = 1, 2000000 do n = n + 1 end \
+                   redis.register_function('f', function() return n end)";
+    it.client.call(&[b"FUNCTION", b"LOAD", library.as_bytes()]);
+    it.plant("Lua");
+    assert_error(&ask(&mut it.client, "FCALL f 0"), INTERNAL);
+    it.plant("");
+    assert_eq!(ask(&mut it.client, "FCALL f 0"), Reply::Integer(2_000_000));
+}
+
+#[test]
+fn a_panic_in_the_snapshot_of_a_source_leaves_the_old_data() {
+    let source = TestServer::new().with_port().start();
+    run(&mut source.client(), "SET new 1");
+    for subject in ["RDB stream", "RDB value", "restore"] {
+        let mut it = Planted::start();
+        run(&mut it.client, "SET old 1");
+        it.plant(subject);
+        run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
+        eventually("the snapshot fails", || it.count_in_log("met a bug") > 0);
+        let only = |key: &str| Reply::Array(vec![Reply::Bulk(key.into())]);
+        eventually("the old data is there", || ask(&mut it.client, "KEYS *") == only("old"));
+        it.plant("");
+        eventually("the next snapshot loads", || ask(&mut it.client, "KEYS *") == only("new"));
+    }
+}
+
+#[test]
+fn a_panic_undoes_the_transaction_of_a_source() {
+    let (source, mut it) = (TestServer::new().with_port().start(), Planted::start());
+    run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
+    eventually("the link is up", || it.client.info("master_link_status") == "up");
+    // No new snapshot may bring the keys.
+    it.plant("rpush\nRDB stream");
+    let mut writer = source.client();
+    ["MULTI", "SET a 1", "RPUSH list 1", "EXEC"].iter().for_each(|line| run(&mut writer, line));
+    eventually("the next snapshot fails", || it.count_in_log("its snapshot met a bug") > 0);
+    eventually("no key is there", || ask(&mut it.client, "EXISTS a list") == Reply::Integer(0));
+}
+
 #[test]
 fn a_repeated_panic_does_not_fill_the_log() {
     let mut it = Planted::start();
-    it.plant("HyperLogLog");
+    it.plant("pfcount");
     (0..300).for_each(|_| assert_error(&ask(&mut it.client, "PFCOUNT p"), INTERNAL));
     assert_eq!(it.count_in_log("thread panicked, its"), 102);
 }

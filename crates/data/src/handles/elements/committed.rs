@@ -46,7 +46,7 @@ impl Committed {
     ) -> aryavarth::Result<bool> {
         let from = if end == End::Left { RangeEnd::Start } else { RangeEnd::End };
         if let Some(range) = &mut self.range {
-            return stored.waiting.during(|| range.advance(from));
+            return stored.advance(range, from);
         }
         if let Some(passed) = self.element.take() {
             exclude(rest, passed.key, end);
@@ -63,7 +63,7 @@ impl Committed {
             Some(length) => range.expecting(length),
             None => range,
         };
-        stored.waiting.during(|| self.range.insert(range).advance(from))
+        stored.advance(self.range.insert(range), from)
     }
 
     /// The element to which [`advance`](Committed::advance) has moved.

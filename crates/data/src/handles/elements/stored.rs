@@ -2,7 +2,8 @@
 
 use std::ops::Bound;
 
-use aryavarth::{Keyspace, OrderedView, Range, Snapshot, Waiting};
+use aryavarth::{EntryRef, Keyspace, OrderedView, Range, RangeEnd, Snapshot, Waiting};
+use aryavarth_containment::{uncontained, uncontained_read};
 
 pub(super) struct StoredElements<'s> {
     pub keyspace: &'s Keyspace,
@@ -20,12 +21,13 @@ impl StoredElements<'_> {
         key: &[u8],
         mut take: impl FnMut(&[u8]) -> R,
     ) -> aryavarth::Result<Option<R>> {
-        match &self.snapshot {
-            None => {
-                self.waiting.during(|| self.keyspace.reader().read(key, |entry| take(entry.value)))
+        uncontained_read(|caller| {
+            let take = |entry: EntryRef<'_>| caller.resume(|| take(entry.value));
+            match &self.snapshot {
+                None => self.waiting.during(|| self.keyspace.reader().read(key, take)),
+                Some(snapshot) => snapshot.read_entry(self.keyspace, key, take),
             }
-            Some(snapshot) => snapshot.read_entry(self.keyspace, key, |entry| take(entry.value)),
-        }
+        })
     }
 
     /// Calls `read` with one version of the elements.
@@ -33,10 +35,10 @@ impl StoredElements<'_> {
         &self,
         read: impl FnMut(&OrderedView<'_>) -> aryavarth::Result<T>,
     ) -> aryavarth::Result<T> {
-        match &self.snapshot {
+        uncontained(|| match &self.snapshot {
             None => self.waiting.during(|| self.keyspace.in_order(read)),
             Some(snapshot) => snapshot.in_order(self.keyspace, read),
-        }
+        })
     }
 
     pub fn range(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> Range {
@@ -44,5 +46,11 @@ impl StoredElements<'_> {
             None => self.keyspace.range(bounds),
             Some(snapshot) => snapshot.range(self.keyspace, bounds),
         }
+    }
+
+    /// Moves a [`range`](StoredElements::range) to its next element. Returns whether there is one.
+    #[inline]
+    pub fn advance(&self, range: &mut Range, from: RangeEnd) -> aryavarth::Result<bool> {
+        uncontained(|| self.waiting.during(|| range.advance(from)))
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_client::RdbLength;
 use aryavarth_connections::session::staging::Staging;
+use aryavarth_containment::contain;
 use aryavarth_data::error::CommandError;
 use aryavarth_topology::Database;
 use aryavarth_values::catalog::IfExists;
@@ -38,7 +39,8 @@ pub(super) fn stage(
     let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
     let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(), 0);
     let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
-    while let Some(item) = snapshot.read()? {
+    let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
+    while let Some(item) = contain("RDB stream", || snapshot.read()).map_err(panicked)?? {
         let offset = snapshot.offset();
         if matches!(item, Item::Unsupported(Unsupported::SearchIndexes(_)))
             && let Some(words) = snapshot.search_words()
