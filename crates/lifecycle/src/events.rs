@@ -5,6 +5,7 @@
 
 mod backups;
 mod cluster;
+mod containment;
 mod corruption;
 mod following;
 mod interruption;
@@ -60,6 +61,8 @@ pub static EVENTS: &[Event] = &[
     event("flip-bits", CLUSTER, corruption::flip_bits),
     event("split", &["topology=sharded", "shards=growing"], cluster::split),
     event("compact", SINGLE, operation::compact),
+    event("contain-panics", &[], containment::contain_panics),
+    event("pause-indexing", &[], containment::pause_indexing),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
     event("read-changes", &["changes-keep=yes", "topology!=sharded"], operation::read_changes),

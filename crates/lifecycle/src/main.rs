@@ -130,8 +130,11 @@ fn main() -> ExitCode {
 impl Test {
     fn new(options: Options) -> Result<Test, String> {
         let own = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("");
-        let mut programs =
-            Programs { ours: options.programs.clone().unwrap_or(own), models: Vec::new() };
+        let mut programs = Programs {
+            ours: options.programs.clone().unwrap_or(own),
+            have_planted_panics: options.programs.is_none(),
+            models: Vec::new(),
+        };
         for (name, variable) in MODELS {
             let dir = std::env::var_os(variable).map(PathBuf::from);
             let dir = dir.filter(|dir| dir.join("redis-server").exists());

@@ -24,6 +24,7 @@ pub struct Server {
     pub dir: PathBuf,
     /// Arguments after the file of settings.
     pub arguments: Vec<String>,
+    pub environment: Vec<(&'static str, PathBuf)>,
     /// Whether a start drops its files from the page cache, so that requests need the disk.
     pub starts_cold: bool,
     program: PathBuf,
@@ -42,6 +43,7 @@ impl Server {
             port,
             dir: dir.to_owned(),
             arguments: Vec::new(),
+            environment: Vec::new(),
             starts_cold: false,
             program,
             log: Log(dir.with_extension("log")),
@@ -55,6 +57,7 @@ impl Server {
         // Under this name, our server takes the arguments of Redis.
         command.arg0("redis-server");
         command.arg(self.dir.with_extension("conf")).args(&self.arguments);
+        command.envs(self.environment.iter().cloned());
         self.process = Some(Process::spawn(&mut command, &self.log)?);
         // An event may expect that the server refuses to start, which `check_start` reports.
         self.allow_exit();

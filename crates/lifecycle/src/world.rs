@@ -27,6 +27,8 @@ const FIRST_USERS: &[u8] = b"user default on nopass ~* &* +@all\n";
 /// The directories of the programs.
 pub struct Programs {
     pub ours: PathBuf,
+    /// Whether ours are of the build for tests. Others cannot be made to panic.
+    pub have_planted_panics: bool,
     /// By the choices of the setting `model`.
     pub models: Vec<(&'static str, PathBuf)>,
 }
@@ -68,6 +70,10 @@ impl<'a> World<'a> {
             begun: Instant::now(),
             tolerance: Tolerance::default(),
         })
+    }
+
+    pub fn can_plant_panics(&self) -> bool {
+        self.programs.have_planted_panics
     }
 
     pub fn next_number(&self) -> u32 {

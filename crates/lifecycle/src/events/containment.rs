@@ -1,0 +1,152 @@
+//! Events in which commands or indexes fail, and the data must stay.
+
+use std::fs;
+use std::path::PathBuf;
+
+use aryavarth_testkit::Log;
+
+use super::operation;
+use crate::client::{text, words};
+use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::process::Server;
+use crate::site::Site;
+use crate::world::World;
+
+const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
+const INTERNAL: &str = "internal error";
+/// Counts the hashes of [`contain_panics`] in an index that each run has.
+const SEARCH: &str = "FT.SEARCH hashes @m1:{planted} LIMIT 0 0 DIALECT 2 TIMEOUT 0";
+/// The reply to it while half of these hashes panic.
+const SOUND_HASHES: &str = "[3]";
+
+/// Plants panics in indexing, in searches and in commands. Afterwards, all hashes must be found again.
+pub fn contain_panics(world: &mut World<'_>, lines: &[String]) -> Result {
+    if !world.can_plant_panics() {
+        return operation::restart(world, lines);
+    }
+    world.site.stop()?;
+    for node in &mut world.site.nodes {
+        // The harness fails a run for each panic in the usual log.
+        fs::write(own_log(node).0, "")?;
+        node.arguments = vec!["--logfile".into(), own_log(node).0.display().to_string()];
+        node.environment = vec![("PLANTED_CONTAINED_PANICS", subjects(node))];
+        plant(node, "")?;
+    }
+    world.site.start()?;
+    let hashes = TAGS.map(|it| format!("HSET {it}fatal m1 planted ; HSET {it}sound m1 planted"));
+    world.write(&hashes)?;
+    check_indexing(&world.site, &vec![0; world.site.nodes.len()])?;
+    world.site.kill();
+    let before: Vec<usize> = world.site.nodes.iter().map(failed_keys).collect();
+    world.site.start()?;
+    check_indexing(&world.site, &before)?;
+    retry("searches that panic", || check_searches(&world.site))?;
+    check_commands(&world.site)?;
+    world.site.stop()?;
+    for node in &mut world.site.nodes {
+        let log = own_log(node).text();
+        let is_real = |it: &&str| it.contains("thread panicked,") && !it.contains("planted panic");
+        if let Some(line) = log.lines().find(is_real) {
+            return fault(format!("a server has logged a panic: {line}"));
+        }
+        (node.arguments, node.environment) = (Vec::new(), Vec::new());
+    }
+    world.site.start()?;
+    world.write(lines)
+}
+
+/// Writes while no node indexes. The indexes must have these writes after the next start.
+pub fn pause_indexing(world: &mut World<'_>, lines: &[String]) -> Result {
+    restart_with(&mut world.site, &["--search-indexing", "no"])?;
+    for at in 0..world.site.nodes.len() {
+        let reply = retry("a refused search", || search(&world.site, at))?;
+        if !reply.contains("search-indexing is off") {
+            return fault(format!("a search without indexing: {reply}"));
+        }
+    }
+    world.write(lines)?;
+    restart_with(&mut world.site, &[])
+}
+
+fn restart_with(site: &mut Site, arguments: &[&str]) -> Result {
+    site.stop()?;
+    for node in &mut site.nodes {
+        node.arguments = arguments.iter().map(ToString::to_string).collect();
+    }
+    site.start()
+}
+
+fn subjects(node: &Server) -> PathBuf {
+    node.dir.with_extension("planted")
+}
+
+fn own_log(node: &Server) -> Log {
+    Log(node.dir.with_extension("planted.log"))
+}
+
+/// From now on, the node panics when it indexes a key `fatal`, and in the work with this subject.
+fn plant(node: &Server, subject: &str) -> Result {
+    let keys = TAGS.map(|tag| format!("key {tag}fatal\n")).concat();
+    let new = node.dir.with_extension("planting");
+    fs::write(&new, keys + subject)?;
+    Ok(fs::rename(new, subjects(node))?)
+}
+
+/// The number of lines in which the node has named a key that panics.
+fn failed_keys(node: &Server) -> usize {
+    own_log(node).text().matches("}fatal,").count()
+}
+
+fn search(site: &Site, at: usize) -> Result<String> {
+    Ok(text(&site.connect_to_node(at)?.attempt(SEARCH)?))
+}
+
+/// Each node must log more keys than `before`, and find the other hashes.
+fn check_indexing(site: &Site, before: &[usize]) -> Result {
+    for (at, node) in site.nodes.iter().enumerate() {
+        eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;
+        // A follower may lag.
+        retry("the hashes that do not panic", || match search(site, at)? {
+            found if found == SOUND_HASHES => Ok(()),
+            found => Err(Failure::Disturbed(found)),
+        })?;
+    }
+    Ok(())
+}
+
+/// While one node panics in each search, the searches that need it fail. None returns a part of the keys.
+fn check_searches(site: &Site) -> Result {
+    let mut failures = 0;
+    for node in &site.nodes {
+        plant(node, "search in hashes")?;
+        let replies: Result<Vec<_>> = (0..site.nodes.len()).map(|at| search(site, at)).collect();
+        plant(node, "")?;
+        for reply in replies? {
+            if !reply.contains(INTERNAL) && reply != SOUND_HASHES {
+                return fault(format!("a search while a node panics: {reply}"));
+            }
+            failures += usize::from(reply.contains(INTERNAL));
+        }
+    }
+    // Each node of a replicated server fails once. The leader of a shard fails the searches of all nodes.
+    match failures >= site.nodes.len() {
+        true => Ok(()),
+        false => Err(Failure::Disturbed(format!("only {failures} searches have failed"))),
+    }
+}
+
+/// The model gets none of these commands, so a remaining write is a difference.
+fn check_commands(site: &Site) -> Result {
+    site.nodes.iter().try_for_each(|node| plant(node, "rpush"))?;
+    for tag in TAGS {
+        let (add, push) = (format!("SADD {tag}undone-set 1"), format!("RPUSH {tag}undone 1"));
+        let lines = [push.as_str(), "MULTI", &add, &push, "EXEC"].map(words);
+        let replies = retry("commands that panic", || site.endpoint().connect()?.pipeline(&lines))?;
+        for reply in [&replies[0], &replies[4]].map(text) {
+            if !reply.contains(INTERNAL) {
+                return fault(format!("a command that panics: {reply}"));
+            }
+        }
+    }
+    Ok(())
+}
