@@ -314,3 +314,16 @@ fn is_locked_out(state: &mut State, waiter: &Waiter) -> bool {
     locks.are_held()
         && registry::resolve(&args).is_some_and(|it| locks.delay(it.keys_to_write(args)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_thread_interrupts_no_short_line() {
+        let (until, much_later) = (SERVING_TIME, Duration::from_secs(60));
+        assert!(!Step { until, work: SERVED_TOGETHER - 1 }.is_over(much_later));
+        assert!(Step { until, work: SERVED_TOGETHER }.is_over(much_later));
+        assert!(!Step { until, work: SERVED_TOGETHER }.is_over(Duration::ZERO));
+    }
+}

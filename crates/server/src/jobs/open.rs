@@ -86,3 +86,24 @@ impl Writers {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_job_of_a_reused_client_id_has_its_own_end() {
+        static COMMAND: Spec = Spec::new("");
+        let purpose = |may_write| Purpose { command: &COMMAND, class: Class::Long, may_write };
+        let (jobs, client) = (OpenJobs::default(), ClientId(1));
+        let old = jobs.add(client, purpose(true));
+        let before_reuse = jobs.writers();
+        let new = jobs.add(client, purpose(false));
+        assert!(!jobs.writers().have_ended());
+        drop(old);
+        assert!(before_reuse.have_ended());
+        assert!(jobs.of(client).is_some_and(|it| !it.may_write));
+        drop(new);
+        assert!(jobs.0.lock().is_empty());
+    }
+}
