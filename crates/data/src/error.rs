@@ -213,6 +213,12 @@ pub const LONG_REPLY: CommandError = CommandError::text(
     "ERR The reply is longer than client-output-buffer-limit or the memory of all clients allows",
 );
 
+/// The reply in place of one that is too long, if the request has written. A popped element exists only in its reply.
+pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
+    "ERR The reply is longer than client-output-buffer-limit or maxmemory-clients allows; nothing \
+     was written",
+);
+
 /// The reply if the leadership was lost during a command that has written nothing.
 pub const LOST: CommandError =
     CommandError::retry("TRYAGAIN Leadership of this shard changed; nothing was written");

@@ -38,7 +38,7 @@ pub use counted::{CountedItems, ItemsEnd};
 pub use framing::is_one_reply;
 pub use inline::{UnbalancedQuotes, split as split_inline};
 pub use part::Part;
-pub use reply::{Budget, Fragment, Protocol, Reply};
+pub use reply::{Budget, Fragment, Mark, Protocol, Reply};
 pub use reply_decoder::{ReadError, ReplyDecoder, ReplyError};
 pub use request::{Caller, Decoded, Decoder, Limits, ProtocolError};
 pub use value::{ErrorReply, Value};

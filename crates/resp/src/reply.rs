@@ -62,6 +62,13 @@ pub struct Reply<'a> {
     progress: Option<&'a Progress>,
 }
 
+/// The state of a reply, to which it can [return](Reply::rewind).
+#[derive(Clone, Copy, Debug)]
+pub struct Mark {
+    length: usize,
+    most: usize,
+}
+
 /// What the replies to a fragment have done so far.
 #[derive(Debug, Default)]
 struct Progress {
@@ -154,6 +161,31 @@ impl<'a> Reply<'a> {
         result
     }
 
+    /// Cuts a reply that exceeds its budget even after `freed` bytes of it are given back.
+    #[inline(always)]
+    pub fn repay_overdraft(&mut self, freed: usize) {
+        if self.charged > 0
+            && let Some(Budget { used, limit }) = self.budget
+            && used.load(Ordering::Relaxed).saturating_sub(freed) > limit
+        {
+            self.cut();
+        }
+    }
+
+    #[inline(always)]
+    pub fn mark(&self) -> Mark {
+        Mark { length: self.out.len(), most: self.most }
+    }
+
+    /// Drops what follows `mark`. If that has cut the reply, it is no longer cut, and frees its memory.
+    pub fn rewind(&mut self, mark: Mark) {
+        self.out.truncate(mark.length);
+        if self.is_cut() {
+            aryavarth_heap::exempt(|| self.out.shrink_to(CHARGED_FROM));
+        }
+        self.most = mark.most;
+    }
+
     /// Bytes that were added to the use of the budget. The caller subtracts them once it accounts
     /// for the buffer.
     pub fn charged(&self) -> usize {
@@ -163,6 +195,13 @@ impl<'a> Reply<'a> {
     /// Whether the reply is incomplete, because it is longer than allowed. It must not be sent.
     pub fn is_cut(&self) -> bool {
         self.most == 0
+    }
+
+    /// As [`is_cut`](Reply::is_cut), after a check of the length, which nulls and simple strings leave out.
+    /// A command that stops early for its reply asks this.
+    #[inline]
+    pub fn overflows(&mut self) -> bool {
+        self.is_cut() || !self.allows(0)
     }
 
     /// Whether the reply may become so many bytes longer. If not, it is [cut](Reply::is_cut). Call it

@@ -314,7 +314,7 @@ impl Recipient {
         if is_cut {
             outcome = Err(LONG_REPLY);
             if self.sender == Sender::Client && self.is_awaited {
-                // The effects of the command stay, so this is no error of the command.
+                // As in Redis. A command that has written was undone instead.
                 tracing::warn!(client = self.client.0, "closed: output buffer limit (long reply)");
                 server.clients.note(ConnectionEvent::OverOutputLimit);
                 server
@@ -331,7 +331,7 @@ impl Recipient {
             if let Some(unfinished) = &mut unfinished {
                 unfinished.outcome = Outcome::Failed;
             }
-            reply.clear();
+            reply = Vec::new();
             Reply::new(&mut reply, self.protocol).error(&text);
         }
         let client = self.client;

@@ -282,7 +282,6 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if let Some(target) = options.target {
         return store(cx, target, elements, &options.get, reply);
     }
-    let start = reply.buffer().len();
     reply.array(elements.len() * options.get.len().max(1));
     for element in elements {
         if options.get.is_empty() {
@@ -291,7 +290,7 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         for pattern in &options.get {
             reply.bulk_or_null(follow(cx, pattern, &element)?.as_deref());
         }
-        if cx.overflows(reply, start) {
+        if reply.overflows() {
             break;
         }
     }

@@ -320,7 +320,7 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if !matches!(cx.string(key).show(reply)?, Shown::String { .. }) {
             reply.null();
         }
-        if cx.overflows(reply, start) {
+        if reply.overflows() {
             break;
         }
         cx.work().expect_bytes(reply.buffer().len() - start)?;

@@ -73,6 +73,8 @@ struct PendingPublication {
 pub struct Output {
     bytes: Vec<u8>,
     written: usize,
+    /// Length of the newest reply, in bytes.
+    newest: usize,
     /// Long messages between these bytes.
     shared: SharedParts,
     held: VecDeque<Held>,
@@ -119,6 +121,12 @@ impl Output {
     #[inline]
     pub fn pending(&self) -> usize {
         self.bytes.len() - self.written + self.shared.unsent()
+    }
+
+    /// As [`pending`](Output::pending), without the newest reply.
+    #[inline]
+    pub fn backlog(&self) -> usize {
+        self.pending().saturating_sub(self.newest)
     }
 
     /// Appends a part of a message to the bytes of that message. `receivers` is how many connections
@@ -173,6 +181,7 @@ impl Output {
     /// Ends a reply that begins at `start` and depends on `batch`, if any.
     #[inline]
     pub fn replied(&mut self, start: usize, batch: Option<BatchId>) {
+        self.newest = self.bytes.len().saturating_sub(start);
         let batch = batch.unwrap_or(INDEPENDENT);
         match self.held.back_mut() {
             None if batch == INDEPENDENT => {}

@@ -6,7 +6,7 @@ use aryavarth_acl::Login;
 use aryavarth_data::{ReadFrom, Sender};
 use aryavarth_topology::Database;
 
-use super::Session;
+use super::{ReplyMode, Session};
 use crate::clients::{Client, Receiver, TrackingMode};
 
 pub struct DetachedSession {
@@ -15,6 +15,7 @@ pub struct DetachedSession {
     sender: Sender,
     database: Database,
     reads: ReadFrom,
+    replies: ReplyMode,
     tracking: Option<TrackingMode>,
 }
 
@@ -26,6 +27,7 @@ impl DetachedSession {
             sender: session.sender,
             database: session.database,
             reads: session.reads,
+            replies: session.replies,
             tracking: session.tracking(),
         }
     }
@@ -38,7 +40,7 @@ impl DetachedSession {
     pub fn run<R>(&self, work: impl FnOnce(&mut Session) -> R) -> R {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         session.sender = self.sender;
-        session.reads = self.reads;
+        (session.reads, session.replies) = (self.reads, self.replies);
         session.receiver = self.tracking.map(Receiver::only_tracking);
         session.select(self.database);
         let result = work(&mut session);

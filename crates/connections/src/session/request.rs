@@ -111,10 +111,6 @@ impl Session {
         self.replies == ReplyMode::On
     }
 
-    pub fn reply_mode(&self) -> ReplyMode {
-        self.replies
-    }
-
     /// `CLIENT REPLY`. Skipping has no effect while replies are off.
     pub fn switch_replies(&mut self, mode: ReplyMode) {
         if mode != ReplyMode::SkipNext || self.replies != ReplyMode::Off {
@@ -122,8 +118,8 @@ impl Session {
         }
     }
 
-    /// Called after a command whose reply was too long, and was removed. The effects of the command
-    /// stay, so its client is disconnected, as after any reply that it cannot get.
+    /// Called after a command whose reply was too long, and was removed. Its client is disconnected,
+    /// as in Redis. A command that has written is undone instead.
     ///
     /// # Errors
     /// If another node waits for the reply.
@@ -138,7 +134,7 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a reply was cut off, so that the connection must be closed at once.
+    /// Whether a reply was cut off, so that the connection ends after the earlier replies.
     #[inline]
     pub fn has_overflowed(&self) -> bool {
         self.overflows

@@ -382,13 +382,6 @@ impl<'c, 's> Context<'c, 's> {
         self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).refusal())
     }
 
-    /// Whether the reply from `start` on exceeds the output limit, or the memory of all clients. Then
-    /// the connection ends with this command, and reading more for it is a waste of time.
-    pub fn overflows(&mut self, reply: &mut Reply<'_>, start: usize) -> bool {
-        let most = self.access.data.longest_reply(self.caller.sender);
-        reply.is_cut() || reply.buffer().len().saturating_sub(start) > most
-    }
-
     // --- reading ---
 
     /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be

@@ -61,7 +61,7 @@ impl Draws {
     /// position.
     ///
     /// # Errors
-    /// If the reply becomes too long.
+    /// If the reply becomes too long, or the client is gone.
     pub fn show(
         &self,
         cx: &mut Context<'_, '_>,
@@ -78,7 +78,8 @@ impl Draws {
                 None => random.usize(..=last),
             };
             show(position, reply);
-            if cx.overflows(reply, start) {
+            cx.work().check_client()?;
+            if reply.overflows() {
                 break;
             }
             if reply.buffer().len() - start > LONGEST_REPLY {

@@ -16,7 +16,7 @@ use aryavarth_connections::net::{JobDone, Message, has_peer_left};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::key_wait::WaitingSession;
 use aryavarth_connections::session::waiting::NeededLeadership;
-use aryavarth_data::error::{CommandError, LONG_REPLY};
+use aryavarth_data::error::{CommandError, LONG_REPLY_OF_WRITE};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
 use aryavarth_data::handles::context::{Mode, Visibility};
@@ -257,7 +257,9 @@ impl Turn<'_> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
-        let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
+        let (protocol, sender) = (cx.session.protocol(), cx.session.sender());
+        let most = server.data.longest_reply(sender);
+        let mut reply = server.data.reply(&mut bytes, protocol, sender).up_to(most);
         let mut result = match refusal {
             Some(error) => Err(error),
             None => cx.call(args, &mut reply),
@@ -266,7 +268,7 @@ impl Turn<'_> {
         let after = cx.after;
         server.data.memory().hand_over(&reply);
         if reply.is_cut() {
-            result = Err(LONG_REPLY.into_limit());
+            result = Err(LONG_REPLY_OF_WRITE);
         }
         step.work += bytes.len() / SHORT_REPLY;
         if result.as_ref().is_err_and(CommandError::undoes_unit) {
@@ -289,7 +291,7 @@ impl Turn<'_> {
         if let Err(error) = result {
             let text = error.to_string();
             self.stats.error(&text);
-            bytes.clear();
+            bytes = Vec::new();
             Reply::new(&mut bytes, session.protocol()).error(&text);
         }
         self.access.queue(queue_id).waiters().remove(waiter);

@@ -3,11 +3,13 @@
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
-use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, Needs, WRONG_LENGTH};
+use aryavarth_data::error::{
+    CommandError, CommandResult, LONG_REPLY_OF_WRITE, NO_MEMORY, Needs, WRONG_LENGTH,
+};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::copies::{OVERHEAD, own_copies};
 use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
-use aryavarth_resp::{Args, Reply, is_one_reply};
+use aryavarth_resp::{Args, Mark, Reply, is_one_reply};
 
 use super::{Entry, audit, long_commands, observers};
 use crate::run::{Handler, ServerContext};
@@ -77,7 +79,7 @@ impl ServerContext<'_, '_> {
         if self.turn.server.notifier.monitors().are_any() {
             observers::show_script(self, args);
         }
-        let start = reply.buffer().len();
+        let (start, mark) = (reply.buffer().len(), reply.mark());
         let is_usual =
             args.len() <= MAX_ARGUMENTS_ON_WORKER && !self.session.waiting().has_fetched();
         let mut result =
@@ -90,7 +92,7 @@ impl ServerContext<'_, '_> {
             if needs != Needs::OtherThread || self.mode == Mode::Transaction {
                 return result;
             }
-            reply.buffer().truncate(start);
+            reply.rewind(mark);
             self.turn.access.memory.restart();
             result = long_commands::start(self, args, reply);
         }
@@ -122,14 +124,23 @@ impl ServerContext<'_, '_> {
     #[inline(always)]
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
+            Handler::Data(handler) if self.spec.flags.contains(Flags::WRITE) => {
+                let (mark, mut context) = (reply.mark(), self.data());
+                context.begin(args)?;
+                // Otherwise the command's own copy displaces the reply, and a large element could never be popped.
+                let result =
+                    reply.with_overdraft(|reply| context.contained(|cx| handler(cx, args, reply)));
+                let result = context.finish(result);
+                reply.repay_overdraft(self.turn.access.memory.taken());
+                match self.loses(reply) && result.is_ok() {
+                    true => self.undo_for_reply(reply, mark),
+                    false => result,
+                }
+            }
             Handler::Data(handler) => {
-                let is_write = self.spec.flags.contains(Flags::WRITE);
                 let mut context = self.data();
                 context.begin(args)?;
-                // A popped element exists only in the reply, so the command's own copy must not displace it.
-                let mut run =
-                    |reply: &mut Reply<'_>| context.contained(|cx| handler(cx, args, reply));
-                let result = if is_write { reply.with_overdraft(run) } else { run(reply) };
+                let result = context.contained(|cx| handler(cx, args, reply));
                 context.finish(result)
             }
             Handler::Server(handler) => {
@@ -142,6 +153,24 @@ impl ServerContext<'_, '_> {
             self.after = deferred.into();
         }
         result
+    }
+
+    /// Whether the client waits for a reply that it cannot get.
+    #[inline(always)]
+    pub(super) fn loses(&self, reply: &Reply<'_>) -> bool {
+        reply.is_cut() && self.session.wants_reply()
+    }
+
+    /// Undoes a command whose reply is cut. A script or a transaction is undone as a whole, at its end.
+    #[cold]
+    fn undo_for_reply(&mut self, reply: &mut Reply<'_>, mark: Mark) -> CommandResult {
+        if self.mode != Mode::Single || !self.turn.access.undo_writes() {
+            return Ok(());
+        }
+        reply.rewind(mark);
+        // The open batch may be empty now, and then it never completes.
+        self.call.depends = None;
+        Err(LONG_REPLY_OF_WRITE)
     }
 
     /// Calls a command that has many arguments or has missed records, here or on another thread.

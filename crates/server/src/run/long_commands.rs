@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use aryavarth::{EntryRef, Snapshot};
 use aryavarth_acl::spec::flags::KeyFlags;
-use aryavarth_connections::session::ReplyMode;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY};
 use aryavarth_data::handles::context::Mode;
@@ -42,8 +41,6 @@ struct LongCommand {
     detached: Detached,
     request: OwnedRequest,
     has_other_keys: bool,
-    /// Whether the client gets the reply.
-    replies: ReplyMode,
 }
 
 /// The result of a command, and its effects. A job writes the reply, and does not read the keys.
@@ -60,7 +57,6 @@ pub(crate) fn start(
     let reads = &cx.turn.access.element_reads;
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
-        replies: cx.session.reply_mode(),
         detached: Detached::of(cx),
         request: OwnedRequest::copy(args),
     };
@@ -71,20 +67,20 @@ pub(crate) fn start(
 
 impl LongCommand {
     fn run(mut self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        let start = reply.buffer().len();
+        let start = reply.mark();
         let mut waits = 0;
         while let Err(error) = self.run_once(server, reply) {
             let repair = corruption::repair(server, &error, waits);
             let (cluster, repair) = server.cluster.as_ref().zip(repair).ok_or(error)?;
             cluster.runtime.block_on(repair);
-            reply.buffer().truncate(start);
+            reply.rewind(start);
             waits += 1;
         }
         Ok(())
     }
 
     fn run_once(&mut self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        let (mut lock, start) = (None, reply.buffer().len());
+        let (mut lock, start) = (None, reply.mark());
         if self.writes() {
             lock = Some(self.lock(server)?);
             self.detached.snapshot = Some(server.data.snapshot()?);
@@ -98,7 +94,7 @@ impl LongCommand {
             if self.detached.reads_follower() {
                 return Err(KEYS_CHANGED);
             }
-            reply.buffer().truncate(start);
+            reply.rewind(start);
             lock = Some(lock.map_or_else(|| self.lock(server), Ok)?);
             evaluated = self.evaluate(server, reply);
         }
@@ -177,14 +173,13 @@ impl LongCommand {
         reply: &mut Reply<'_>,
     ) -> Result<Option<Job>, CommandError> {
         let args = self.request.args();
-        cx.session.switch_replies(self.replies);
         if cx.session.is_receiver() {
             observers::remember_reads(cx, args);
         }
         cx.data().work().check_client()?;
         cx.call_long(args, reply)?;
         cx.data().work().check_client()?;
-        if reply.is_cut() {
+        if cx.loses(reply) {
             return Err(LONG_REPLY);
         }
         match std::mem::replace(&mut cx.after, After::Nothing) {

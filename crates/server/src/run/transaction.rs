@@ -293,7 +293,6 @@ fn run_each(
     if transaction.has(Flags::ADMIN) {
         cx.data().work().outlive_client();
     }
-    let first = reply.buffer().len();
     let mut may_have_changed_users = false;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
@@ -302,8 +301,8 @@ fn run_each(
         } else {
             cx.data().work().check_client()?;
         }
-        // All writes are done, and the replies to reads would be dropped.
-        if spec.flags.contains(Flags::READONLY) && cx.data().overflows(reply, first) {
+        // The replies to reads would be dropped.
+        if spec.flags.contains(Flags::READONLY) && reply.overflows() {
             continue;
         }
         let entry = resolver(args).expect("only known commands are queued");

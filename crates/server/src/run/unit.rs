@@ -15,6 +15,7 @@
 //!   restores its session. Changes of the server stay, so a unit with such commands never runs again.
 //! - A command checks its limits before it writes. So only a script or a transaction needs
 //!   [`atomically`](ServerContext::atomically).
+//! - A unit that has written commits only with a complete reply, unless its client wants none.
 //! - Statistics and logs show work while it is done, but [only once](aryavarth_data::handles::tally).
 
 pub(crate) mod events;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use aryavarth_connections::clients::Publication;
 use aryavarth_connections::net::Output;
 use aryavarth_connections::notify::Notifier;
-use aryavarth_data::error::{CommandError, CommandResult, Needs};
+use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY_OF_WRITE, Needs};
 use aryavarth_data::memory::Charge;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::BatchId;
@@ -170,8 +171,9 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs the commands of a script or a transaction. If `work` misses a record or ends with an error
-    /// that [undoes](CommandError::undoes_unit) it, discards their writes, effects and replies.
+    /// Runs the commands of a script or a transaction. Discards their writes, effects and replies if `work`
+    /// misses a record, ends with an error that [undoes](CommandError::undoes_unit) it, or has written and
+    /// its reply is cut.
     #[inline]
     pub(super) fn atomically(
         &mut self,
@@ -180,7 +182,7 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         // The queue stays locked from here on, so no other write comes between.
         let savepoint = self.queue().savepoint();
-        let replied = reply.buffer().len();
+        let replied = reply.mark();
         let effects = self.turn.unit.effects.len();
         let memory = self.turn.unit.memory.taken();
         let database = self.session.database();
@@ -193,10 +195,15 @@ impl ServerContext<'_, '_> {
         }
         if self.turn.access.attempt.has_missed() {
             result = Err(Needs::Records.into());
+        } else if self.loses(reply)
+            && result.is_ok()
+            && self.queue().gathered().0 > savepoint.operations
+        {
+            result = Err(LONG_REPLY_OF_WRITE);
         }
         if result.as_ref().is_err_and(CommandError::undoes_unit) {
             self.queue().roll_back(savepoint);
-            reply.buffer().truncate(replied);
+            reply.rewind(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
             self.session.select(database);

@@ -160,8 +160,10 @@ impl Connections {
             self.handle.wake_on_completion();
         }
         let limits = connection.output_limit(self.server.config.hot());
-        let overflows = limits.hard > 0 && pending as u64 > limits.hard;
-        if (overflows || connection.session.has_overflowed()) && !connection.ended {
+        // A close must not drop the reply of a committed write. Each reply was limited before its commit.
+        let overflows = limits.hard > 0 && connection.output.backlog() as u64 > limits.hard
+            || connection.session.has_overflowed() && pending == 0;
+        if overflows && !connection.ended {
             note_output_limit(&self.server.clients, connection, "hard limit");
             connection.end("output buffer limit");
         }

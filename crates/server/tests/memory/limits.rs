@@ -155,6 +155,91 @@ fn a_popped_element_reaches_its_client_although_two_copies_exceed_the_limit() {
     }
 }
 
+/// The replies to the requests in `text`, which `;` separates.
+fn replies(client: &mut Client, text: &str) -> Vec<Value> {
+    client.ask(&Vec::from_iter(text.split(';').map(words))).expect(text)
+}
+
+#[test]
+fn a_write_whose_reply_is_cut_is_undone() {
+    let output = ("client-output-buffer-limit", "normal 100kb 0 0");
+    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let mut client = host.client();
+    let long_script = "EVAL for\ti=1,1e7\tdo\tend\treturn(redis.call('LPOP','l')) 0";
+    // On the worker, and on another thread.
+    for length in [200 << 10, 5 << 20] {
+        client.run(&[words("FLUSHALL")]);
+        for write in ["RPUSH l", "SADD t", "SET s", "ZADD z 1", "HSET h f"] {
+            client.run(&[words(write).arg(vec![b'x'; length])]);
+        }
+        for text in [
+            "RPUSH l a;RPUSH l b;LPOP l",
+            "SPOP t",
+            "GETDEL s",
+            "SET s 1 GET",
+            "ZPOPMIN z",
+            "HGETDEL h FIELDS 1 f",
+            "BLPOP l 0",
+            "MULTI;SET new 1;LPOP l;EXEC",
+            "MULTI;SET new 1;CLIENT ID;LPOP l 1;EXEC",
+            "MULTI;GET s;DEL s;EXEC",
+            "EVAL return(redis.call('LPOP','l')) 0",
+            long_script,
+        ] {
+            let last = replies(&mut client, text).pop();
+            let is_refused = |it: &str| it.ends_with("nothing was written");
+            assert!(
+                matches!(last, Some(Value::Error(it)) if is_refused(&it.to_string())),
+                "{text}"
+            );
+            let kept = replies(&mut client, "EXISTS l t s z h;DBSIZE;LLEN l;STRLEN s");
+            assert_eq!(kept, [5, 5, 3, length as i64].map(Value::Integer), "{text}");
+        }
+        let silent = format!("CLIENT REPLY OFF;SPOP t;{long_script};CLIENT REPLY ON;DBSIZE;LLEN l");
+        assert_eq!(replies(&mut client, &silent)[1..], [4, 2].map(Value::Integer));
+    }
+}
+
+#[test]
+fn a_waiting_client_leaves_an_element_that_it_cannot_receive() {
+    let output = ("client-output-buffer-limit", "normal 100kb 0 0");
+    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let [mut waiting, mut writer] = [(); 2].map(|()| host.client());
+    waiting.connection.send(&words("BLPOP l 0").packed()).unwrap();
+    eventually("the client waits", || {
+        let info = replies(&mut writer, "INFO clients");
+        String::from_utf8_lossy(info[0].bytes().unwrap()).contains("blocked_clients:1")
+    });
+    writer.run(&[words("RPUSH l").arg(vec![b'x'; 20 << 20])]);
+    assert!(matches!(waiting.connection.receive(), Ok(Value::Error(_))));
+    assert_eq!(replies(&mut writer, "LLEN l"), [Value::Integer(1)]);
+}
+
+#[test]
+fn the_hard_limit_drops_no_reply_of_a_committed_write() {
+    let output = ("client-output-buffer-limit", "normal 100kb 0 0");
+    // A reply waits for its sync, so those of a pipeline add up.
+    let settings = [output, ("durability", "always")];
+    let (_process, host) = (allocator::exclusive(), Host::start(&settings));
+    let (mut client, items) = (host.client(), [40, 90, 1, 200].map(|it| vec![b'x'; it << 10]));
+    client.run(&[items.iter().fold(words("RPUSH l"), Command::arg)]);
+    let popped = items.map(Value::Bulk);
+    assert!(replies(&mut client, "LPOP l;LPOP l") == popped[..2]);
+    assert_eq!(client.connection.send(b"LPOP l\r\nLINDEX l 0\r\n").ok(), Some(()));
+    assert_eq!(client.connection.receive().ok().as_ref(), Some(&popped[2]));
+    assert!(client.connection.receive().is_err());
+}
+
+#[test]
+fn a_transaction_whose_reply_exceeds_the_memory_of_clients_is_undone() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let mut client = host.client();
+    client.run(&[words("SET s").arg(vec![b'x'; 1 << 20]), words("RPUSH l a")]);
+    let text = format!("MULTI;LPOP l;{}EXEC;LLEN l", "GET s;".repeat(10));
+    let got = replies(&mut client, &text);
+    assert!(matches!(got[..], [.., Value::Error(_), Value::Integer(1)]));
+}
+
 #[test]
 fn the_parts_of_a_restore_are_limited() {
     let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
