@@ -1,6 +1,6 @@
 //! One command's way to an index: its moment, its memory and its time.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use aryavarth_data::write_lock::lock_records;
 use aryavarth_data::{ClientFlags, Data, Sender};
 use aryavarth_heap::exempt;
 use aryavarth_resp::Args;
-use aryavarth_search::{Content, Host, Index, Memory, Part, SearchError, Wanted};
+use aryavarth_search::{CHECK_INTERVAL, Content, Host, Index, Memory, Part, SearchError, Wanted};
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
@@ -63,7 +63,8 @@ impl Call {
                 data.config().current().search_timeout.0.unsigned_abs(),
             ),
             memory: Some(RefCell::new(data.metered(self.sender))),
-            lacks_memory: Cell::new(false),
+            spent: Cell::new(0),
+            refusal: OnceCell::new(),
             is_lost: Cell::new(false),
             failed_read: Cell::new(None),
         })
@@ -85,7 +86,10 @@ pub struct Running<'c> {
     /// Applies while other commands wait for the call.
     deadline_if_awaited: Option<Duration>,
     memory: Option<RefCell<Metered<'c>>>,
-    lacks_memory: Cell<bool>,
+    /// Units of work since the last check of the time.
+    spent: Cell<usize>,
+    /// Why the work must end: it lacks memory or time.
+    refusal: OnceCell<SearchError>,
     /// Whether the replica could not be read, as while it receives a snapshot.
     is_lost: Cell<bool>,
     /// Why a document could not be read. The search passes on only the text of that error.
@@ -165,7 +169,7 @@ impl Running<'_> {
         let name = live.name.escape_ascii();
         let found = contain(format_args!("search in {name}"), || search(reading.index(), &host))?;
         // A refusal may have looked like a missing value.
-        let found = if self.lacks_memory.get() { Err(no_memory()) } else { found };
+        let found = self.refusal.get().cloned().map_or(found, Err);
         found.map_err(|it| {
             command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it)))
         })
@@ -278,12 +282,23 @@ impl Host for Documents<'_, '_> {
 
 impl Memory for Documents<'_, '_> {
     fn reserve(&self, bytes: usize) -> aryavarth_search::Result<()> {
-        let Running { memory, lacks_memory, .. } = self.running;
-        if lacks_memory.get() || memory.as_ref().is_some_and(|it| !it.borrow_mut().reserve(bytes)) {
-            lacks_memory.set(true);
-            return Err(no_memory());
+        let Running { memory, refusal, .. } = self.running;
+        if memory.as_ref().is_some_and(|it| !it.borrow_mut().reserve(bytes)) {
+            refusal.get_or_init(no_memory);
         }
-        Ok(())
+        refusal.get().map_or(Ok(()), |error| Err(error.clone()))
+    }
+
+    fn spend(&self, units: usize) -> aryavarth_search::Result<()> {
+        let Running { spent, refusal, .. } = self.running;
+        spent.set(spent.get().saturating_add(units));
+        if spent.get() >= CHECK_INTERVAL {
+            spent.set(0);
+            if let Err(error) = self.check_time() {
+                refusal.get_or_init(|| error);
+            }
+        }
+        self.reserve(0)
     }
 }
 

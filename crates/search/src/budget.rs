@@ -1,12 +1,16 @@
 //! What a search needs of its caller: the content of keys, memory and time.
 
-use std::cell::Cell;
+use std::cmp::Ordering;
 
 use crate::document::Content;
 use crate::error::Result;
 
 /// Units of work between two checks of the time. A unit takes up to a microsecond.
-const CHECK_INTERVAL: usize = 1000;
+pub const CHECK_INTERVAL: usize = 1000;
+/// Number of bytes that one unit of work copies or compares.
+pub(crate) const BYTES_OF_UNIT: usize = 256;
+/// Maximum weight of the items that are sorted between two checks.
+const SORTED_AT_ONCE: usize = 4096;
 
 /// The fields of a hash that are needed. A JSON document is always read whole.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +24,12 @@ pub trait Memory {
     /// Fails unless there is room for all that the work has allocated, and for `bytes` that it allocates
     /// next. After a failure, each later call fails too.
     fn reserve(&self, bytes: usize) -> Result<()>;
+
+    /// Counts units of work, wherever a client chooses their number. Checks the memory, and in a search also the
+    /// time, once in [`CHECK_INTERVAL`] units. After a failure, each later call fails too.
+    fn spend(&self, _units: usize) -> Result<()> {
+        self.reserve(0)
+    }
 }
 
 pub trait Host: Memory {
@@ -33,23 +43,27 @@ pub trait Host: Memory {
     fn check(&self) -> Result<()>;
 }
 
-/// Counts the work of one search. Each count also checks its memory.
-pub(crate) struct Budget<'h> {
-    pub host: &'h dyn Host,
-    work: Cell<usize>,
+/// A stable sort that `memory` can end. `weight` is the units of work that one comparison takes, on average.
+pub(crate) fn sort<T>(
+    items: &mut [T],
+    weight: usize,
+    memory: &dyn Memory,
+    compare: &impl Fn(&T, &T) -> Ordering,
+) -> Result<()> {
+    let units = items.len() * weight;
+    if items.len() > 2 && units > SORTED_AT_ONCE {
+        // The standard sort merges two sorted halves in one pass.
+        let (first, second) = items.split_at_mut(items.len() / 2);
+        sort(first, weight, memory, compare)?;
+        sort(second, weight, memory, compare)?;
+    }
+    memory.spend(units)?;
+    items.sort_by(compare);
+    Ok(())
 }
 
-impl<'h> Budget<'h> {
-    pub fn new(host: &'h dyn Host) -> Budget<'h> {
-        Budget { host, work: Cell::new(0) }
-    }
-
-    pub fn work(&self, units: usize) -> Result<()> {
-        self.work.set(self.work.get() + units);
-        if self.work.get() < CHECK_INTERVAL {
-            return self.host.reserve(0);
-        }
-        self.work.set(0);
-        self.host.check()
-    }
+/// The weight for a [`sort`] of items of which a comparison reads these bytes.
+pub(crate) fn weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
+    let count = bytes.len().max(1);
+    1 + bytes.sum::<usize>() / count / BYTES_OF_UNIT
 }

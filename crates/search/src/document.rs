@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use aryavarth_json::{Budget, Need, Value as Json};
 use aryavarth_values::geo::Point;
 
-use crate::budget::Memory;
+use crate::budget::{BYTES_OF_UNIT, CHECK_INTERVAL, Memory};
 use crate::error::{SearchError, quoted};
-use crate::row::{Row, Value};
+use crate::row::{Row, Value, lookup_cost};
 use crate::schema::{Field, FieldKind, Flag, Schema, Selector, Source, VectorField};
 use crate::term_list::TermList;
 use crate::text::{self, Language, lower_case};
@@ -83,7 +83,7 @@ pub(crate) enum JsonForm {
 pub(crate) struct Opened<'m> {
     pub content: Content,
     parsed: OnceCell<Extracted<Json>>,
-    /// What is left for all paths in this document. A search cannot end within one.
+    /// What is left for all paths in this document.
     steps: Cell<usize>,
     memory: &'m dyn Memory,
     /// Why a path could not be followed, so that a value is missing.
@@ -109,6 +109,7 @@ impl<'m> Opened<'m> {
 
     fn field(&self, selector: &Selector) -> Option<&[u8]> {
         let Content::Hash(fields) = &self.content else { return None };
+        self.memory.spend(lookup_cost(fields.len(), &selector.text)).ok()?;
         fields.iter().find(|(name, _)| *name == selector.text).map(|(_, value)| &**value)
     }
 
@@ -125,12 +126,14 @@ impl<'m> Opened<'m> {
         });
         let matches = root.as_ref().map_err(String::clone).and_then(|root| {
             let mut grant = |need| match need {
-                Need::Time => true,
+                Need::Time => self.memory.spend(CHECK_INTERVAL).is_ok(),
                 Need::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
             };
             let mut budget = Budget::new(&mut grant).with_steps_left(self.steps.get());
             let found = path.select_within(root, &mut budget);
-            self.steps.set(budget.steps_left());
+            let left = budget.steps_left();
+            // A short path asks for no time, but a request can have many.
+            self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
             found.map_err(|error| error.to_string())
         });
         matches.inspect_err(|why| _ = self.failure.set(why.clone()))
@@ -210,12 +213,13 @@ impl<'m> Opened<'m> {
         field: &VectorField,
     ) -> Extracted<Option<Vec<Vec<f32>>>> {
         if let Some(bytes) = self.field(selector) {
+            self.memory.spend(bytes.len() / BYTES_OF_UNIT)?;
             return Ok(Some(vec![field.decode(bytes)?]));
         }
         let matches = self.matches(selector)?;
         check_length(matches.len() * field.shape.dimensions * 4, MAX_INDEXED)?;
         let vector = |found: &&Json| {
-            self.reserve(0)?;
+            self.memory.spend(1 + field.shape.dimensions / 64)?;
             let items =
                 found.as_array().map(|items| items.iter().map(|it| Some(it.as_f64()? as f32)));
             let numbers = items.and_then(Iterator::collect);
@@ -286,7 +290,7 @@ impl Document {
                 row.fields.push((name.to_vec(), value.unwrap_or_default()));
             }
             row.set(b"__key", Value::Text(key.to_vec()));
-            filter.cost(&row)?;
+            filter.check_input(&row, memory)?;
             if !filter.evaluate(&row, memory).is_ok_and(|value| value.is_true()) {
                 return opened.failure.get().cloned().map_or(Ok(None), Err);
             }

@@ -31,8 +31,10 @@ mod term_list;
 mod tests;
 mod text;
 mod words;
+#[cfg(test)]
+mod work_tests;
 
-pub use self::budget::{Host, Memory, Wanted};
+pub use self::budget::{CHECK_INTERVAL, Host, Memory, Wanted};
 pub use self::definition::Definition;
 pub use self::document::{Content, Stored};
 pub use self::error::{Result, SearchError};

@@ -5,6 +5,8 @@ use std::cmp::Ordering;
 
 use aryavarth_resp::Reply;
 
+use crate::budget::{BYTES_OF_UNIT, Memory};
+use crate::error::Result;
 use crate::words::parse_number;
 
 /// Approximate memory of a value or a name besides its bytes.
@@ -162,7 +164,19 @@ pub(crate) fn number_text(number: f64) -> String {
     }
 }
 
+/// The units of work to find a name by passing so many others.
+pub(crate) fn lookup_cost(names: usize, name: &[u8]) -> usize {
+    names * (4 + name.len()) / BYTES_OF_UNIT
+}
+
 impl Row {
+    /// As [`get`](Row::get), and spends the work of finding and reading the value.
+    pub(crate) fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
+        let value = self.get(name);
+        let units = 1 + lookup_cost(self.fields.len(), name) + value.memory() / BYTES_OF_UNIT;
+        memory.spend(units).map(|()| value)
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> &Value {
         let found = self.fields.iter().find(|(known, _)| known == name);
         found.map_or(&Value::Null, |(_, value)| value)

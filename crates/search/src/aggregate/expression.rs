@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::functions::Function;
-use crate::budget::Memory;
+use crate::budget::{BYTES_OF_UNIT, Memory};
 use crate::error::{Result, SearchError, invalid, limit};
 use crate::row::{Row, Value};
 use crate::text::is_word_byte;
@@ -11,7 +11,7 @@ use crate::words::parse_number;
 
 const MAX_BYTES: usize = 64 << 10;
 const MAX_DEPTH: usize = 32;
-/// Maximum memory of the properties that one evaluation reads, in bytes. No timeout interrupts it.
+/// Maximum memory of the properties that one evaluation reads, in bytes. The filter of an index has no timeout.
 const MAX_INPUT: usize = 64 << 20;
 
 /// The binary operators, from the weakest to the strongest. A sign comes before its prefixes.
@@ -59,17 +59,18 @@ impl Expression {
         names
     }
 
-    /// The units of work for a row. Fails if they are too many.
-    pub fn cost(&self, row: &Row) -> Result<usize> {
-        let (mut count, mut bytes) = (0, 0);
+    /// Fails if the evaluation for a row would read too much.
+    pub fn check_input(&self, row: &Row, memory: &dyn Memory) -> Result<()> {
+        let (mut parts, mut bytes) = (0, 0);
         self.each_part(&mut |part| {
-            count += 1;
+            parts += 1;
             if let (Expression::Property(name), ..=MAX_INPUT) = (part, bytes) {
                 // A property is found by passing the others.
                 bytes += row.get(name).memory() + row.fields.len();
             }
         });
-        limit(bytes, MAX_INPUT, "bytes that an expression reads").map(|()| count + bytes / 256)
+        limit(bytes, MAX_INPUT, "bytes that an expression reads")?;
+        memory.spend(parts / 16 + bytes / BYTES_OF_UNIT)
     }
 
     pub fn evaluate(&self, row: &Row, memory: &dyn Memory) -> Result<Value> {
@@ -78,8 +79,12 @@ impl Expression {
 
     pub(super) fn value<'v>(&'v self, row: &'v Row, memory: &dyn Memory) -> Result<Cow<'v, Value>> {
         let value = match self {
-            Expression::Constant(value) => return Ok(Cow::Borrowed(value)),
-            Expression::Property(name) => return Ok(Cow::Borrowed(row.get(name))),
+            Expression::Constant(value) => {
+                return memory
+                    .spend(1 + value.memory() / BYTES_OF_UNIT)
+                    .map(|()| Cow::Borrowed(value));
+            }
+            Expression::Property(name) => return row.read(name, memory).map(Cow::Borrowed),
             Expression::Not(operand) => truth(!operand.value(row, memory)?.is_true()),
             Expression::Call(function, arguments) => function.call(arguments, row, memory)?,
             Expression::Chain(first, others) => {
@@ -215,7 +220,7 @@ impl<'t> Parser<'t> {
             byte => is_word_byte(byte) || byte == b'.',
         };
         let word = &rest[..(0..rest.len()).take_while(is_part).count()];
-        let (error, start) = (self.error(), self.at);
+        let start = self.at;
         self.at += word.len();
         if let Some(number) = parse_number(word) {
             return Ok(Expression::Constant(Value::Number(number)));
@@ -224,7 +229,7 @@ impl<'t> Parser<'t> {
             return Ok(Expression::Constant(Value::Null));
         }
         if word.is_empty() || !self.take("(") {
-            return Err(error);
+            return Err(SearchError::syntax(self.text, start));
         }
         let mut arguments = Vec::new();
         while !self.take(")") {

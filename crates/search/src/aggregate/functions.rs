@@ -81,7 +81,8 @@ impl Function {
             limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
             values.push(value);
         }
-        memory.reserve(0)?;
+        // Some functions look at each character.
+        memory.spend(1 + bytes / 32)?;
         Ok((self.0)(&values).unwrap_or_default())
     }
 }

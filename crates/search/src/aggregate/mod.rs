@@ -12,10 +12,10 @@ use std::ops::Range;
 pub(crate) use self::expression::Expression;
 use self::reducer::Accumulator;
 pub(crate) use self::reducer::Reducer;
-use crate::budget::Budget;
+use crate::budget::{BYTES_OF_UNIT, Host, sort, weight};
 use crate::error::Result;
 use crate::request::Cursor;
-use crate::row::{Direction, Found, Row, Value};
+use crate::row::{Direction, Found, Row, Value, lookup_cost};
 
 #[derive(Debug)]
 pub struct Aggregation {
@@ -104,13 +104,13 @@ pub(crate) struct Pipeline<'p> {
     steps: &'p [Step],
     states: Vec<State>,
     results: Vec<Row>,
-    budget: &'p Budget<'p>,
+    host: &'p dyn Host,
 }
 
 impl<'p> Pipeline<'p> {
-    pub fn new(steps: &'p [Step], budget: &'p Budget<'p>) -> Pipeline<'p> {
+    pub fn new(steps: &'p [Step], host: &'p dyn Host) -> Pipeline<'p> {
         let states = steps.iter().map(|_| State::default()).collect();
-        Pipeline { steps, states, results: Vec::new(), budget }
+        Pipeline { steps, states, results: Vec::new(), host }
     }
 
     pub fn push(&mut self, row: Row) -> Result<()> {
@@ -118,28 +118,29 @@ impl<'p> Pipeline<'p> {
     }
 
     fn push_from(&mut self, first: usize, mut row: Row) -> Result<()> {
-        let budget = self.budget;
+        let host = self.host;
         for (step, state) in self.steps.iter().zip(&mut self.states).skip(first) {
-            budget.work(1 + row.fields.len() / 16)?;
+            host.spend(1)?;
             state.seen += 1;
             match step {
                 Step::Apply(expression, name) => {
-                    budget.work(expression.cost(&row)?)?;
-                    row.set(name, expression.evaluate(&row, budget.host)?);
+                    expression.check_input(&row, host)?;
+                    host.spend(lookup_cost(row.fields.len(), name))?;
+                    row.set(name, expression.evaluate(&row, host)?);
                 }
                 Step::Filter(expression) => {
-                    budget.work(expression.cost(&row)?)?;
-                    if !expression.evaluate(&row, budget.host)?.is_true() {
+                    expression.check_input(&row, host)?;
+                    if !expression.evaluate(&row, host)?.is_true() {
                         return Ok(());
                     }
                 }
                 Step::Limit(window) if window.contains(&(state.seen - 1)) => {}
                 Step::Limit(_) => return Ok(()),
-                Step::Group(keys, reducers) => return state.group(keys, reducers, &row, budget),
+                Step::Group(keys, reducers) => return state.group(keys, reducers, &row, host),
                 Step::Sort(keys, most) => {
                     state.rows.push(row);
                     if state.rows.len() / 2 > *most {
-                        state.sort(keys, *most);
+                        state.sort(keys, *most, host)?;
                     }
                     return Ok(());
                 }
@@ -147,7 +148,7 @@ impl<'p> Pipeline<'p> {
             state.passed += 1;
         }
         self.results.push(row);
-        budget.work(1)
+        host.spend(1)
     }
 
     /// Ends the groups and sorts. `total` is the number of documents that match the query.
@@ -158,9 +159,9 @@ impl<'p> Pipeline<'p> {
                 Step::Filter(_) => total = state.passed,
                 Step::Group(keys, reducers) => {
                     total = state.groups.len() as u64;
-                    state.end_groups(keys, reducers, self.budget)?;
+                    state.end_groups(keys, reducers, self.host)?;
                 }
-                Step::Sort(keys, most) => state.sort(keys, *most),
+                Step::Sort(keys, most) => state.sort(keys, *most, self.host)?,
                 Step::Apply(..) | Step::Limit(_) => {}
             }
             for row in state.rows {
@@ -172,13 +173,15 @@ impl<'p> Pipeline<'p> {
 }
 
 impl State {
-    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize) {
-        self.rows.sort_by(|one, other| {
+    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize, host: &dyn Host) -> Result<()> {
+        let weight = keys.len().max(1) * weight(self.rows.iter().map(Row::memory));
+        sort(&mut self.rows, weight, host, &|one, other| {
             let mut by_key =
                 keys.iter().map(|(name, it)| it.compare(one.get(name), other.get(name)));
             by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
-        });
+        })?;
         self.rows.truncate(most);
+        Ok(())
     }
 
     /// Adds a row to its group. With lists as keys, it belongs to each combination of their items.
@@ -187,20 +190,21 @@ impl State {
         names: &[Vec<u8>],
         reducers: &[Reducer],
         row: &Row,
-        budget: &Budget<'_>,
+        host: &dyn Host,
     ) -> Result<()> {
-        let choices = names.iter().map(|name| match row.get(name) {
-            Value::List(items) if !items.is_empty() => &items[..],
-            value => std::slice::from_ref(value),
+        let choices = names.iter().map(|name| match row.read(name, host)? {
+            Value::List(items) if !items.is_empty() => Ok(&items[..]),
+            value => Ok(std::slice::from_ref(value)),
         });
-        let choices: Vec<&[Value]> = choices.collect();
+        let choices: Vec<&[Value]> = choices.collect::<Result<_>>()?;
         let combinations = choices.iter().fold(1_usize, |all, it| all.saturating_mul(it.len()));
         for mut combination in 0..combinations {
-            budget.work(1)?;
+            host.spend(1)?;
             let mut key = Vec::new();
             for items in &choices {
-                budget.work(1)?;
-                key.push(Ordered(items[combination % items.len()].clone()));
+                let item = &items[combination % items.len()];
+                host.spend(1 + item.memory() / BYTES_OF_UNIT)?;
+                key.push(Ordered(item.clone()));
                 combination /= items.len();
             }
             let number = *self.numbers.entry(key).or_insert(self.groups.len());
@@ -208,8 +212,8 @@ impl State {
                 self.groups.push(reducers.iter().map(|_| Accumulator::default()).collect());
             }
             for (reducer, accumulator) in reducers.iter().zip(&mut self.groups[number]) {
-                budget.work(1)?;
-                reducer.add(accumulator, row);
+                host.spend(1)?;
+                reducer.add(accumulator, row, host)?;
             }
         }
         Ok(())
@@ -219,18 +223,22 @@ impl State {
         &mut self,
         names: &[Vec<u8>],
         reducers: &[Reducer],
-        budget: &Budget<'_>,
+        host: &dyn Host,
     ) -> Result<()> {
-        budget.host.reserve(self.groups.len() * size_of::<Row>())?;
+        host.reserve(self.groups.len() * size_of::<Row>())?;
         self.rows.resize_with(self.groups.len(), Row::default);
         for (key, number) in std::mem::take(&mut self.numbers) {
             let accumulators = std::mem::take(&mut self.groups[number]);
-            let results =
-                reducers.iter().zip(accumulators).map(|(it, all)| (&it.name, it.result(all)));
+            let results = reducers
+                .iter()
+                .zip(accumulators)
+                .map(|(it, all)| (&it.name, all.len(), it.result(all)));
             let row = &mut self.rows[number];
-            let keys = names.iter().zip(key.into_iter().map(|value| value.0));
-            keys.chain(results).for_each(|(name, value)| row.set(name, value));
-            budget.work(1 + row.fields.len())?;
+            let keys = names.iter().zip(key).map(|(name, value)| (name, 0, value.0));
+            for (name, reduced, value) in keys.chain(results) {
+                host.spend(1 + reduced + lookup_cost(row.fields.len(), name))?;
+                row.set(name, value);
+            }
         }
         Ok(())
     }

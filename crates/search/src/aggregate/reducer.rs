@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Ordered, property};
+use crate::budget::Memory;
 use crate::error::{Result, SearchError, invalid, quoted};
 use crate::row::{Direction, Row, Value};
 use crate::words::{Words, bad};
@@ -41,6 +42,13 @@ pub(super) struct Accumulator {
     values: Vec<Value>,
     /// Numbered in the order of their first occurrence.
     distinct: BTreeMap<Ordered, usize>,
+}
+
+impl Accumulator {
+    /// Number of values that it keeps.
+    pub fn len(&self) -> usize {
+        self.values.len() + self.distinct.len()
+    }
 }
 
 impl Reducer {
@@ -94,12 +102,13 @@ impl Reducer {
         self.input.iter().chain(by).map(Vec::as_slice)
     }
 
-    pub(super) fn add(&self, all: &mut Accumulator, row: &Row) {
-        let value = self.input.as_ref().map_or(&Value::Null, |name| row.get(name));
+    pub(super) fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn Memory) -> Result<()> {
+        let value = self.input.as_ref().map_or(Ok(&Value::Null), |name| row.read(name, memory))?;
         match (&self.function, value.number()) {
             (Function::Count, _) => {}
             (Function::FirstValue(by), _) => {
-                let key = by.as_ref().map_or(&Value::Null, |(name, _)| row.get(name));
+                let key =
+                    by.as_ref().map_or(Ok(&Value::Null), |(name, _)| row.read(name, memory))?;
                 let is_first = match (by, all.values.get(1)) {
                     (_, None) => true,
                     (Some((_, direction)), Some(best)) => direction.compare(key, best).is_lt(),
@@ -109,7 +118,7 @@ impl Reducer {
                     all.values = vec![value.clone(), key.clone()];
                 }
             }
-            _ if *value == Value::Null => return,
+            _ if *value == Value::Null => return Ok(()),
             (Function::CountDistinct | Function::ToList, _) => {
                 let items = if let Value::List(items) = value {
                     items
@@ -117,6 +126,7 @@ impl Reducer {
                     std::slice::from_ref(value)
                 };
                 for item in items {
+                    memory.spend(1)?;
                     let count = all.distinct.len();
                     all.distinct.entry(Ordered(item.clone())).or_insert(count);
                 }
@@ -130,7 +140,7 @@ impl Reducer {
                     replaced.clone_from(value);
                 }
             }
-            (_, None) => return,
+            (_, None) => return Ok(()),
             (Function::Min | Function::Max, Some(number)) if all.count == 0 => all.number = number,
             (Function::Min, Some(number)) => all.number = all.number.min(number),
             (Function::Max, Some(number)) => all.number = all.number.max(number),
@@ -140,6 +150,7 @@ impl Reducer {
             }
         }
         all.count += 1;
+        Ok(())
     }
 
     pub(super) fn result(&self, all: Accumulator) -> Value {

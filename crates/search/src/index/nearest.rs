@@ -72,13 +72,13 @@ fn candidates<E>(
     among: &RoaringBitmap,
     search: impl FnOnce(&VectorIndex, &Probe<'_>) -> std::result::Result<Vec<Candidate>, E>,
 ) -> Result<Vec<Candidate>> {
-    let Reader { index, budget } = reader;
+    let Reader { index, host } = reader;
     let Some(vectors) = index.columns[to.field].vectors() else { return Ok(Vec::new()) };
     let among = Some(among).filter(|among| among.len() < index.indexed.len());
-    let is_cancelled = &|| budget.host.check().is_err();
+    let is_cancelled = &|| host.check().is_err();
     match search(vectors, &Probe { vector: &to.vector, among, effort: to.effort, is_cancelled }) {
-        Ok(found) => budget.work(1).map(|()| found),
-        Err(_) => budget.host.check().and(Err(SearchError::Timeout)),
+        Ok(found) => host.spend(1).map(|()| found),
+        Err(_) => host.check().and(Err(SearchError::Timeout)),
     }
 }
 

@@ -6,11 +6,11 @@ use super::score::Scores;
 use super::select::{Matches, Reader};
 use super::{Index, nearest};
 use crate::aggregate::{Aggregation, Pipeline};
-use crate::budget::{Budget, Host, Wanted};
+use crate::budget::{BYTES_OF_UNIT, Host, Wanted, sort, weight};
 use crate::document::{Content, JsonForm, Opened};
 use crate::error::Result;
 use crate::request::{Kind, Listing, Origin, Part, Request};
-use crate::row::{Found, Rank, Row, Value};
+use crate::row::{Found, Rank, Row, Value, lookup_cost};
 
 /// A document that matches, and its distance if the query has `KNN`.
 type Hit = (u32, f64);
@@ -29,12 +29,15 @@ impl Index {
     /// # Errors
     /// Those of `host`, and of the expressions of an aggregation.
     pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
-        let budget = &Budget::new(host);
-        let reader = Reader { index: self, budget };
+        let reader = Reader { index: self, host };
         let mut among = self.select(&self.indexed, part);
         if let Some(keys) = &request.keys {
-            among &=
-                keys.iter().filter_map(|key| self.documents.find(key)).collect::<RoaringBitmap>();
+            let mut named = RoaringBitmap::new();
+            for key in keys {
+                host.spend(1 + key.len() / BYTES_OF_UNIT)?;
+                named.extend(self.documents.find(key));
+            }
+            among &= named;
         }
         let matches = reader.select(&request.query.filter, &among)?;
         let run = Run { reader, request, matches, scores: Scores::new(reader, request.scorer) };
@@ -61,13 +64,13 @@ impl<'r> Reader<'r> {
         {
             let next = all[place..].iter().take(FETCHED);
             let keys: Vec<_> = next.map(|it| &*self.index.documents.get(*it).key).collect();
-            self.budget.host.fetch(&keys, wanted);
+            self.host.fetch(&keys, wanted);
         }
     }
 
     /// `None` only while all keys are being removed.
     pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened<'r>>> {
-        let host = self.budget.host;
+        let host = self.host;
         host.check()?;
         let content = host.read(&self.index.documents.get(document).key, wanted)?;
         Ok(content.map(|content| Opened::new(content, host)))
@@ -95,8 +98,9 @@ impl Run<'_> {
             return Ok(Vec::new());
         }
         let keep_best = |ranked: &mut Vec<(u32, Rank)>| {
-            ranked.sort_by(|one, other| listing.compare(&one.1, &other.1));
-            ranked.truncate(window.end);
+            let weight = weight(ranked.iter().map(|(_, rank)| rank.sort_key.memory()));
+            sort(ranked, weight, self.reader.host, &|one, other| listing.compare(&one.1, &other.1))
+                .map(|()| ranked.truncate(window.end))
         };
         let (mut ranked, mut worst_kept) = (Vec::new(), None);
         for hit in hits {
@@ -109,11 +113,11 @@ impl Run<'_> {
                 ranked.push((hit.0, rank));
             }
             if ranked.len() / 2 > window.end {
-                keep_best(&mut ranked);
+                keep_best(&mut ranked)?;
                 worst_kept = ranked.last().map(|(_, rank)| rank.clone());
             }
         }
-        keep_best(&mut ranked);
+        keep_best(&mut ranked)?;
         let (mut rows, names) = (Vec::new(), self.request.needed_fields());
         ranked.drain(..window.start.min(ranked.len()));
         let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
@@ -121,7 +125,7 @@ impl Run<'_> {
         for (place, (document, rank)) in ranked.into_iter().enumerate() {
             self.reader.fetch_ahead(&documents, place, wanted);
             rows.extend(self.row(document, rank, wanted)?);
-            self.reader.budget.work(1)?;
+            self.reader.host.spend(1)?;
         }
         Ok(rows)
     }
@@ -133,16 +137,18 @@ impl Run<'_> {
         total: u64,
         hits: impl Iterator<Item = Hit>,
     ) -> Result<Found> {
-        let Reader { index, budget } = self.reader;
-        budget.host.reserve(total as usize * size_of::<(Hit, u32)>())?;
+        let Reader { index, host } = self.reader;
+        host.reserve(total as usize * size_of::<(Hit, u32)>())?;
         let mut hits: Vec<Hit> = hits.collect();
         let order = |document| index.documents.get(document).order;
-        hits.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| order(a.0).cmp(&order(b.0))));
+        let by_distance =
+            |a: &Hit, b: &Hit| a.1.total_cmp(&b.1).then_with(|| order(a.0).cmp(&order(b.0)));
+        sort(&mut hits, 1, host, &by_distance)?;
         if matches!(part, Part::Whole) || self.request.query.nearest.is_none() {
             hits.truncate(aggregation.needed_rows());
         }
         let steps = if matches!(part, Part::Whole) { &aggregation.steps[..] } else { &[] };
-        let (mut pipeline, names) = (Pipeline::new(steps, budget), self.request.needed_fields());
+        let (mut pipeline, names) = (Pipeline::new(steps, host), self.request.needed_fields());
         let is_scored = self.request.outputs.iter().any(|(_, it)| matches!(it, Origin::Score));
         let documents: Vec<u32> = hits.iter().map(|(document, _)| *document).collect();
         let wanted = self.wanted(&names);
@@ -155,7 +161,7 @@ impl Run<'_> {
     }
 
     fn rank(&self, (document, distance): Hit, scores: Option<&Scores<'_>>) -> Result<Rank> {
-        self.reader.budget.work(1)?;
+        self.reader.host.spend(1)?;
         let is_only_nearest =
             self.request.query.nearest.is_some() && self.request.query.has_no_filter();
         let score = scores.filter(|_| !is_only_nearest).map(|it| it.of(&self.matches, document));
@@ -168,7 +174,8 @@ impl Run<'_> {
             Some(name) => self.reader.open(document, Wanted::Fields(&[name]))?,
             None => None,
         };
-        Ok(self.value(document, rank, origin, opened.as_ref()).unwrap_or_default())
+        let key = self.value(document, rank, origin, opened.as_ref()).unwrap_or_default();
+        self.reader.host.spend(key.memory() / BYTES_OF_UNIT).map(|()| key)
     }
 
     /// What a row needs of its key, if anything. `names` are the fields of a hash that the request names.
@@ -188,12 +195,11 @@ impl Run<'_> {
         }
         let mut fields = Vec::new();
         for (name, origin) in outputs {
-            let Some(value) = self.value(document, &rank, origin, opened.as_ref()) else {
-                continue;
-            };
+            let value = self.value(document, &rank, origin, opened.as_ref());
             // A request can name a long field many times.
-            self.reader.budget.work(value.memory() / 256)?;
-            fields.push((name.clone(), value));
+            let bytes = name.len() + value.as_ref().map_or(0, Value::memory);
+            self.reader.host.spend(1 + bytes / BYTES_OF_UNIT)?;
+            fields.extend(value.map(|value| (name.clone(), value)));
         }
         if let Some(why) = opened.as_ref().and_then(|opened| opened.failure.get()) {
             return Err(crate::error::invalid(format!("ERR a path cannot be followed: {why}")));
@@ -202,8 +208,12 @@ impl Run<'_> {
         let payload = payload.and_then(|(field, opened)| opened.value(field, JsonForm::First));
         if let Some(opened) = opened.filter(|_| *shows_all_fields) {
             let is_new = |name: &[u8]| outputs.iter().all(|(known, _)| known != name);
-            let all = all_fields(opened.content, self.request.json_form).into_iter();
-            fields.extend(all.filter(|it| is_new(&it.0)).map(|(name, it)| (name, Value::Text(it))));
+            for (name, text) in all_fields(opened.content, self.request.json_form) {
+                self.reader.host.spend(1 + lookup_cost(outputs.len(), &name))?;
+                if is_new(&name) {
+                    fields.push((name, Value::Text(text)));
+                }
+            }
         }
         let key = self.reader.index.documents.get(document).key.to_vec();
         Ok(Some(Row { key, rank, payload: payload.unwrap_or_default(), fields }))

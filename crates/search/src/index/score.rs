@@ -71,7 +71,7 @@ impl<'r> Scores<'r> {
     }
 
     fn sum(&self, matches: &Matches, document: u32, entry: &Entry) -> Result<f64> {
-        self.reader.budget.work(1)?;
+        self.reader.host.spend(1)?;
         if !matches.documents.contains(document) {
             return Ok(0.0);
         }
@@ -98,7 +98,7 @@ impl<'r> Scores<'r> {
         for (field, wanted) in &words.terms {
             let Some(terms) = self.reader.index.columns[*field].terms() else { continue };
             let text = terms.of_document.get(document);
-            self.reader.budget.work(text.len() / 64)?;
+            self.reader.host.spend(1 + text.len() / 64)?;
             // One pass for each of a few terms is faster, as it uses SIMD.
             let count = match wanted.len() {
                 ..=8 => {

@@ -9,7 +9,7 @@ use super::Index;
 use super::column::Postings;
 use super::nearest;
 use super::terms::{GAP, Terms};
-use crate::budget::Budget;
+use crate::budget::Host;
 use crate::error::Result;
 use crate::query::{Node, Pattern, Proximity};
 use crate::schema::{FieldNumber, Flag};
@@ -44,11 +44,11 @@ pub(super) struct Words {
     pub documents: u64,
 }
 
-/// An index, and the budget of one search in it.
+/// An index, and the host of one search in it.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'r> {
     pub index: &'r Index,
-    pub budget: &'r Budget<'r>,
+    pub host: &'r dyn Host,
 }
 
 impl Reader<'_> {
@@ -95,7 +95,7 @@ impl Reader<'_> {
             }
         };
         let bytes = matches.documents.serialized_size();
-        self.budget.work(1 + among.len() as usize / 4096 + bytes / 256)?;
+        self.host.spend(1 + among.len() as usize / 4096 + bytes / 256)?;
         Ok(matches)
     }
 
@@ -117,10 +117,12 @@ impl Reader<'_> {
             parts.push(self.select(node, parts.last().map_or(among, |it| &it.documents))?);
         }
         let mut documents = parts.last().map_or(among, |part| &part.documents).clone();
-        if proximity != Proximity::ANY {
-            let words: Vec<Vec<&Words>> = parts.iter().flat_map(sequence_of).collect();
+        if proximity != Proximity::ANY
+            && let words = Vec::from_iter(parts.iter().flat_map(sequence_of))
+            && words.len() > 1
+        {
             for document in documents.clone() {
-                if words.len() > 1 && !self.are_close(&words, proximity, document)? {
+                if !self.are_close(&words, proximity, document)? {
                     documents.remove(document);
                 }
             }
@@ -132,7 +134,7 @@ impl Reader<'_> {
     /// positions continue from one text field to the next.
     fn are_close(self, parts: &[Vec<&Words>], proximity: Proximity, document: u32) -> Result<bool> {
         let (mut lists, mut start) = (vec![Vec::new(); parts.len()], 0);
-        self.budget.work(1 + self.index.columns.len() / 64)?;
+        self.host.spend(1 + (self.index.columns.len() + parts.len()) / 64)?;
         for (field, column) in self.index.columns.iter().enumerate() {
             let is_text = self.index.schema.fields[field].is_text();
             let Some(terms) = column.terms().filter(|_| is_text) else { continue };
@@ -143,16 +145,16 @@ impl Reader<'_> {
                         |term| wanted.clone().any(|it| it.1.binary_search(term).is_ok());
                     for (at, term) in text.iter().enumerate() {
                         if at % 64 == 0 {
-                            self.budget.work(part.len())?;
+                            self.host.spend(part.iter().map(|it| 1 + it.terms.len()).sum())?;
                         }
                         list.extend(is_wanted(term).then_some(start + at));
                     }
-                    self.budget.work(1)?;
+                    self.host.spend(1)?;
                 }
                 start += text.len() + if text.ends_with(&[GAP]) { WORDS_IN_A_GAP } else { 0 };
             }
         }
-        Ok(lists.iter().all(|list| !list.is_empty()) && proximity.is_met(&lists, self.budget)?)
+        Ok(lists.iter().all(|list| !list.is_empty()) && proximity.is_met(&lists, self.host)?)
     }
 
     fn term(
@@ -165,7 +167,7 @@ impl Reader<'_> {
         for &field in fields {
             let Some(terms) = self.index.columns[field].terms() else { continue };
             let numbers = self.expand(field, terms, pattern)?;
-            self.budget.work(1 + numbers.len())?;
+            self.host.spend(1 + numbers.len())?;
             if !numbers.is_empty() {
                 documents |= numbers.iter().map(|term| terms.documents(*term)).union();
                 found.push((field, numbers));
@@ -194,7 +196,7 @@ impl Reader<'_> {
                 let prefix = if let Pattern::Prefix(prefix) = pattern { &prefix[..] } else { b"" };
                 let matches = pattern.matcher();
                 for (term, number) in terms.starting_with(prefix) {
-                    self.budget.work(pattern.cost(term))?;
+                    self.host.spend(pattern.cost(term))?;
                     numbers.extend(matches(term).then_some(number));
                 }
             }
@@ -218,8 +220,13 @@ impl Reader<'_> {
         let band = (Included(center.latitude - degrees), Included(center.latitude + degrees));
         let in_band = self.gather(points.range(band), among)?;
         let is_inside = |point: &Point| center.distance(*point) <= radius;
-        let inside = in_band.iter().filter(|it| points.of_document.get(*it).iter().any(is_inside));
-        self.gather(inside, among)
+        let mut inside = RoaringBitmap::new();
+        for document in in_band {
+            let own = points.of_document.get(document);
+            self.host.spend(own.len())?;
+            inside.extend(own.iter().any(is_inside).then_some(document));
+        }
+        Ok(inside)
     }
 
     /// Those of `documents` that are in `among`.
@@ -230,7 +237,7 @@ impl Reader<'_> {
     ) -> Result<RoaringBitmap> {
         let mut gathered = RoaringBitmap::new();
         for document in documents {
-            self.budget.work(1)?;
+            self.host.spend(1)?;
             if among.contains(document) {
                 gathered.insert(document);
             }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use aryavarth_values::geo::Point;
 
 pub(crate) use self::brackets::{bound, circle};
-use crate::budget::Budget;
+use crate::budget::Host;
 use crate::error::Result;
 use crate::schema::FieldNumber;
 use crate::text::Language;
@@ -116,13 +116,13 @@ impl Proximity {
 
     /// Whether one position can be chosen from each list, so that they are close enough. The lists
     /// are sorted.
-    pub fn is_met(self, lists: &[Vec<usize>], budget: &Budget<'_>) -> Result<bool> {
+    pub fn is_met(self, lists: &[Vec<usize>], host: &dyn Host) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
         let from =
             |list: &[usize], at: usize| list.get(list.partition_point(|it| *it < at)).copied();
         let may_be_first = if self.is_ordered { &lists[..1] } else { lists };
         for &first in may_be_first.iter().flatten() {
-            budget.work(1 + lists.len() / 16)?;
+            host.spend(1 + lists.len() / 16)?;
             let is_near = |at: Option<usize>| at.is_some_and(|at| at - first <= longest);
             let is_met = match self.is_ordered {
                 true => is_near(lists[1..].iter().try_fold(first, |at, list| from(list, at + 1))),

@@ -78,7 +78,8 @@ impl Parser<'_> {
     /// Counts a term with so many bytes. A query can use a long parameter many times.
     pub fn count_term(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
-        self.memory.reserve(0)?;
+        // A field of the term is found by passing the others. A word is stemmed.
+        self.memory.spend(1 + self.schema.fields.len() / 64 + bytes / 32)?;
         limit(self.terms, MAX_TERMS, "terms in a query")?;
         limit(self.bytes, MAX_BYTES, "bytes in a query")
     }

@@ -7,7 +7,7 @@ use aryavarth_resp::Args;
 
 use super::common::{Common, check_name, distances, named, not_loaded, window};
 use super::search::direction;
-use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, Request};
+use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, PARSING_COST, Request};
 use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
 use crate::budget::Memory;
 use crate::document::JsonForm;
@@ -18,7 +18,6 @@ use crate::schema::{FieldKind, Schema};
 use crate::words::Words;
 
 const MAX_STEPS: usize = 256;
-/// No timeout interrupts a sort.
 const MAX_SORT_KEYS: usize = 16;
 /// The default and the maximum of `MAXIDLE`, in milliseconds.
 const MAX_IDLE: u64 = 300_000;
@@ -39,7 +38,7 @@ impl Request {
         let (mut steps, mut loaded, mut cursor) = (Vec::new(), Vec::new(), None);
         let (mut shows_all_fields, mut adds_scores) = (false, false);
         while let Some(option) = words.keyword() {
-            memory.reserve(0)?;
+            memory.spend(PARSING_COST)?;
             match option.as_str() {
                 "LOAD" if steps.iter().any(|step| matches!(step, Step::Group(..))) => {
                     return Err(invalid("LOAD cannot be applied after projectors or reducers"));
@@ -61,7 +60,7 @@ impl Request {
         outputs.extend(adds_scores.then(|| (b"__score".to_vec(), Origin::Score)));
         let json_form = common.json_form();
         for (name, alias) in loaded {
-            memory.reserve(0)?;
+            memory.spend(PARSING_COST)?;
             let known = outputs.iter().find(|(known, _)| known == name).map(|it| it.1.clone());
             if outputs.iter().all(|(known, _)| known != alias) {
                 let origin = known.or_else(|| origin(schema, name, json_form));
@@ -69,7 +68,7 @@ impl Request {
             }
         }
         for name in undefined(&steps, &outputs)? {
-            memory.reserve(0)?;
+            memory.spend(PARSING_COST)?;
             match origin(schema, name, json_form) {
                 Some(origin) if name == b"__key" || schema.find(name).is_some() => {
                     outputs.push((name.to_vec(), origin));

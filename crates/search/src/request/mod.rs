@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::aggregate::{Aggregation, Pipeline};
-use crate::budget::{Budget, Host};
+use crate::budget::{Host, sort, weight};
 use crate::document::JsonForm;
 use crate::error::Result;
 use crate::index::Scorer;
@@ -21,6 +21,8 @@ use crate::schema::{FieldNumber, Schema, Selector};
 pub(crate) const MAX_RESULTS: usize = 1_000_000;
 /// Maximum number of fields in the result for a document, besides those of `*`.
 const MAX_OUTPUTS: usize = 1024;
+/// Units of work for parsing an option, or the name of a field. Most take far less, but a request has few.
+const PARSING_COST: usize = 50;
 
 #[derive(Debug)]
 pub struct Request {
@@ -146,21 +148,23 @@ impl Request {
     pub fn merge(&self, parts: Vec<Found>, host: &dyn Host) -> Result<Found> {
         let mut total = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.total));
         let mut rows: Vec<Row> = parts.into_iter().flat_map(|part| part.rows).collect();
-        rows.sort_by(|one, other| by_distance(&one.rank, &other.rank));
+        sort(&mut rows, 1, host, &|one, other| by_distance(&one.rank, &other.rank))?;
         if let Some(nearest) = &self.query.nearest {
             rows.truncate(nearest.count);
             total = rows.len() as u64;
         }
         match &self.kind {
             Kind::Search(listing) => {
-                rows.sort_by(|one, other| listing.compare(&one.rank, &other.rank));
+                let weight = weight(rows.iter().map(|row| row.rank.sort_key.memory()));
+                sort(&mut rows, weight, host, &|one, other| {
+                    listing.compare(&one.rank, &other.rank)
+                })?;
                 rows.truncate(listing.window.end);
                 rows.drain(..listing.window.start.min(rows.len()));
                 Ok(Found { total, rows })
             }
             Kind::Aggregate(aggregation) => {
-                let budget = Budget::new(host);
-                let mut pipeline = Pipeline::new(&aggregation.steps, &budget);
+                let mut pipeline = Pipeline::new(&aggregation.steps, host);
                 rows.into_iter().try_for_each(|row| pipeline.push(row))?;
                 pipeline.finish(total)
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{Common, distances, named, not_loaded, window};
-use super::{Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, Request};
+use super::{Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, PARSING_COST, Request};
 use crate::budget::Memory;
 use crate::error::{Result, invalid, limit};
 use crate::index::Scorer;
@@ -37,7 +37,7 @@ impl Request {
             shows_sort_keys: false,
         };
         while let Some(option) = words.keyword() {
-            memory.reserve(0)?;
+            memory.spend(PARSING_COST)?;
             match option.as_str() {
                 "NOCONTENT" => listing.shows_content = false,
                 "WITHSCORES" => listing.shows_scores = true,
@@ -84,7 +84,7 @@ impl Request {
         };
         let mut outputs: Vec<(Vec<u8>, Origin)> = Vec::new();
         for (name, alias) in names {
-            memory.reserve(0)?;
+            memory.spend(PARSING_COST)?;
             let is_new = outputs.iter().all(|(known, _)| known != alias);
             outputs.extend(origin(name).filter(|_| is_new).map(|origin| (alias.to_vec(), origin)));
         }

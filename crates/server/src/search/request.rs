@@ -85,7 +85,10 @@ impl SearchRequest {
         server: &'q Server,
     ) -> Result<(Request, Running<'q>), CommandError> {
         let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
-        let (defaults, running) = (defaults(server), self.begin(server)?);
+        let defaults = defaults(server);
+        // Its own timeout is known only after the parsing.
+        let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
+        let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
         let parse = || parse(&self.definition.schema, words.from(2), defaults, &running.host());
         let request = contain("query", parse)?.map_err(command_error)?;
         let running = running.with_timeout(request.timeout);

@@ -181,6 +181,19 @@ fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
 }
 
 #[test]
+fn a_timeout_ends_the_expression_of_one_row() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    expect(client, "FT.CREATE i SCHEMA n NUMERIC", "OK");
+    call(client, "HSET a n 1 t", &"\u{e4}".repeat(500_000));
+    expect_count(client, "i", 1);
+    // Several seconds of work, after which nothing else would check the time.
+    let operand = format!("+strlen({}@t{})", "upper(lower(".repeat(14), "))".repeat(14));
+    let line = format!("FT.AGGREGATE i * TIMEOUT 50 LOAD 1 t FILTER 0*(0{})", operand.repeat(60));
+    expect(client, &line, "Timeout limit was reached");
+}
+
+#[test]
 fn a_reply_does_not_count_twice() {
     let server = start();
     let client = &mut server.client();
