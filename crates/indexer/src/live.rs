@@ -17,6 +17,7 @@ use aryavarth::{Error, Keyspace, KeyspaceNumber, ScanPosition};
 use aryavarth_containment::contain;
 use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{IndexerError, Result};
 use crate::key_memory::KeyMemory;
@@ -28,6 +29,8 @@ use crate::usage::Usage;
 
 /// Number of keys that one step reads. Searches run between steps.
 const STEP: usize = 256;
+/// Maximum number of failed keys of each kind that the log names until the next scan.
+const MAX_LOGGED: usize = 20;
 /// How long background work waits for a search. Other searches and indexes wait meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -54,6 +57,8 @@ struct State {
     index: Index,
     phase: Phase,
     recovery: Recovery,
+    /// Hashes of the failed keys in the log: those with invalid or too long values, and those that lack memory.
+    logged: [BTreeSet<u64>; 2],
 }
 
 enum Phase {
@@ -111,6 +116,7 @@ impl LiveIndex {
                 index,
                 phase: Phase::New(graphs),
                 recovery: Recovery::default(),
+                logged: Default::default(),
             }),
             usage,
             waiting: AtomicUsize::new(0),
@@ -239,7 +245,7 @@ impl LiveIndex {
         Ok(true)
     }
 
-    fn work_on_graphs(&self, State { index, phase, recovery }: &mut State) -> Result<()> {
+    fn work_on_graphs(&self, State { index, phase, recovery, .. }: &mut State) -> Result<()> {
         if matches!(phase, Phase::Following) && recovery.builds_graphs() && index.has_work() {
             recovery.on_graphs(("linking", &self.name), || index.work())?;
         }
@@ -367,6 +373,7 @@ impl LiveIndex {
             Index::new(Arc::clone(&self.schema), &graphs)
         })?;
         state.recovery.annotate(&mut state.index);
+        state.logged = Default::default();
         let new = Pending::new(keyspace.number(), self.usage.pending_bytes());
         let old = std::mem::replace(&mut *self.pending.lock(), new);
         // Not under the lock, for which writers wait.
@@ -433,8 +440,9 @@ impl LiveIndex {
                     self.pending.lock().add(Changed::Key(key.as_slice().into()));
                 }
                 state.recovery.set((&self.name, &mut state.index), &key, read, &memory)?;
-                if memory.is_refused() {
-                    self.note_refused(&key, KeyMemory::limit_under(limit));
+                if state.index.has_failed(&key) {
+                    let exceeded = memory.is_refused().then(|| KeyMemory::limit_under(limit));
+                    self.note_failed(state, &key, exceeded);
                 }
                 self.count_memory(state, limit)?;
             }
@@ -443,12 +451,22 @@ impl LiveIndex {
         self.count_memory(state, supervisor.memory_limit()).map(|()| moment)
     }
 
-    /// Notes that a key has exceeded its memory limit. Logs only the first one of a scan.
-    fn note_refused(&self, key: &[u8], limit: usize) {
-        let earlier = self.pending.lock().exceeded_key_limit.replace(limit);
-        if earlier.is_none() {
-            let (index, key) = (self.name.escape_ascii(), key[..key.len().min(128)].escape_ascii());
-            tracing::warn!(%index, %key, limit, "key not indexed: too large for search-max-memory");
+    /// Logs a key that is left out, once in each scan. `exceeded` is its memory limit, if that is the reason.
+    fn note_failed(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
+        let logged = &mut state.logged[usize::from(exceeded.is_some())];
+        let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
+        let (index, key) = (self.name.escape_ascii(), key[..key.len().min(128)].escape_ascii());
+        if let Some(limit) = exceeded {
+            // The setting may have risen since an earlier key was refused.
+            let lowest = &mut self.pending.lock().exceeded_key_limit;
+            *lowest = Some(lowest.map_or(limit, |it| it.min(limit)));
+        }
+        match exceeded {
+            _ if !is_new => {}
+            Some(limit) => {
+                tracing::warn!(%index, %key, limit, "key not indexed: too large for search-max-memory");
+            }
+            None => tracing::info!(%index, %key, "key not indexed: FT.INFO shows the last reason"),
         }
     }
 

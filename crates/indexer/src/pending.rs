@@ -63,7 +63,7 @@ pub(crate) struct Pending {
     total: Arc<AtomicUsize>,
     /// Whether changes are missing, so that the index must begin again.
     pub has_gap: bool,
-    /// The memory limit of a key, if one has exceeded it. With a higher one, the index must begin again.
+    /// The lowest memory limit that a key has exceeded. With a higher one, the index must begin again.
     pub exceeded_key_limit: Option<usize>,
 }
 

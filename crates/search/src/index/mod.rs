@@ -130,6 +130,12 @@ impl Index {
         self.measured(|index| index.last_failure = Some((key.to_vec(), why.to_owned())));
     }
 
+    /// Whether the key has a value that the index cannot take.
+    pub fn has_failed(&self, key: &[u8]) -> bool {
+        !self.failed.is_empty()
+            && self.documents.find(key).is_some_and(|number| self.failed.contains(number))
+    }
+
     /// Adds what `change` allocates and frees to the memory of the index.
     fn measured<R>(&mut self, change: impl FnOnce(&mut Index) -> R) -> R {
         let (result, growth) = measure(|| change(self));

@@ -109,6 +109,32 @@ fn a_higher_limit_brings_the_keys_that_lacked_memory() {
 }
 
 #[test]
+fn each_key_that_is_too_large_is_counted_and_logged_once() {
+    let server = start();
+    let client = &mut server.client();
+    expect(client, "FT.CREATE i SCHEMA t TAG", "OK");
+    let check = |client: &mut Connection, key: &str, count: i64| {
+        let Reply::Array(info) = client.call(&[b"FT.INFO", b"i"]) else { panic!() };
+        let place = info.iter().position(|it| format!("{it:?}").contains("hash_indexing_failures"));
+        assert_eq!(info[place.unwrap() + 1], Reply::Integer(count));
+        assert!(format!("{:?}", info.last()).contains(key), "{:?}", info.last());
+        let log = server.log().text();
+        let lines = log.lines().filter(|it| it.contains("key not indexed") && it.contains(key));
+        assert_eq!(lines.count(), 1, "{log}");
+    };
+    for (key, count) in [("first", 1), ("second", 2), ("first", 2)] {
+        call(client, &format!("HSET {key} n {count} t"), &repeated(20_000, |it| format!("{it},")));
+        check(client, key, count);
+    }
+    expect(client, "CONFIG SET search-max-memory 256mb", "OK");
+    expect_count(client, "i", 2);
+    // No setting raises this limit.
+    call(client, "CONFIG SET maxmemory-clients 0", "");
+    call(client, "HSET third t", &",".repeat(17 << 20));
+    check(client, "third", 1);
+}
+
+#[test]
 fn the_measured_size_of_an_index_does_not_drift() {
     let server = start();
     let client = &mut server.client();
