@@ -23,6 +23,8 @@ pub enum RuleError {
     FirstArgument,
     /// No database can have this number.
     Database,
+    /// A check of the patterns would take too long.
+    Cost,
 }
 
 impl fmt::Display for RuleError {
@@ -48,6 +50,7 @@ impl fmt::Display for RuleError {
             }
             RuleError::FirstArgument => "Allowing first-arg of a subcommand is not supported",
             RuleError::Database => "The provided database ID is out of range",
+            RuleError::Cost => "The patterns of the user are too many or too complex",
         })
     }
 }

@@ -1,7 +1,7 @@
 //! A selector: a set of rules on commands, keys and channels. A user has a root selector and may
 //! have more. A request may run if one selector allows all of it.
 
-use aryavarth_values::glob::Pattern;
+use aryavarth_values::glob::{self, Pattern};
 
 use super::databases::Databases;
 use super::error::RuleError;
@@ -207,7 +207,7 @@ impl Selector {
         }
         match self.patterns.iter_mut().find(|known| known.pattern.text() == pattern) {
             Some(known) => known.access = known.access.and(access),
-            None => self.patterns.push(KeyPattern { pattern: Pattern::new(pattern), access }),
+            None => self.patterns.push(KeyPattern { pattern: parse(pattern)?, access }),
         }
         Ok(())
     }
@@ -220,7 +220,7 @@ impl Selector {
             return Err(RuleError::Syntax);
         }
         if !self.channels.iter().any(|known| known.text() == pattern) {
-            self.channels.push(Pattern::new(pattern));
+            self.channels.push(parse(pattern)?);
         }
         Ok(())
     }
@@ -312,6 +312,12 @@ impl Selector {
     /// Whether it allows the command with some first argument.
     pub fn allows_some(&self, spec: &Spec) -> bool {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
+    }
+
+    /// The [steps](Pattern::steps) to compare a name of this length with all patterns.
+    pub fn steps(&self, length: usize) -> usize {
+        let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
+        patterns.map(|pattern| pattern.steps(length)).sum()
     }
 
     pub fn has_key_patterns(&self) -> bool {
@@ -422,6 +428,10 @@ impl Default for Selector {
     fn default() -> Selector {
         Selector::new()
     }
+}
+
+fn parse(pattern: &[u8]) -> Result<Pattern, RuleError> {
+    Pattern::of_client(pattern).map_err(|glob::TooComplex| RuleError::Cost)
 }
 
 /// Splits `%RW~pattern` into access and pattern; `rest` is without the percent sign.

@@ -1,9 +1,14 @@
 //! One user: whether it may log in, with which passwords, and its selectors.
 
+use aryavarth_values::glob::SHORT_STEPS;
+
 use super::error::{RuleError, SetUserError};
 use super::password::PasswordDigest;
 use super::selector::Selector;
 use crate::spec::CommandList;
+
+/// A worker compares a key or a channel of this length with all patterns of a user in about a millisecond.
+const LONG_NAME: usize = 1024;
 
 /// Distinguishes users that had the same name at different times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +170,9 @@ impl User {
             *self = if self.starts_with_channels { user.with_channels() } else { user };
         } else {
             self.apply_marked(rule, commands)?;
+        }
+        if self.all_selectors().map(|it| it.steps(LONG_NAME)).sum::<usize>() > SHORT_STEPS {
+            return Err(RuleError::Cost);
         }
         self.unrestricted = self.root.allows_everything();
         let has_all_keys = self.all_selectors().all(Selector::allows_all_keys);

@@ -6,6 +6,7 @@
 mod fetches;
 mod open;
 mod pool;
+mod queued;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,14 +17,15 @@ use aryavarth_connections::clients::{ClientId, ConnectionEvent};
 use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Outcome, Unfinished};
-use aryavarth_data::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY};
-use aryavarth_data::{ClientFlags, Sender};
+use aryavarth_data::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY, NO_MEMORY};
+use aryavarth_data::{ClientFlags, Data, Sender};
 use aryavarth_resp::{Protocol, Reply};
 
 pub(crate) use self::fetches::Fetches;
 pub use self::open::{Class, Purpose, Writers};
 use self::open::{Entry, OpenJobs};
 use self::pool::{Owner, Pool, PoolKind};
+use self::queued::{QueuedRequest, QueuedRequests};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
@@ -69,12 +71,14 @@ struct ClientJob {
     /// The flags of the client, if the job ends with its connection.
     cancelled_by: Option<Arc<ClientFlags>>,
     entry: Entry,
+    request: Option<QueuedRequest>,
 }
 
 impl ClientJob {
     /// Runs the job if it is `admitted`, and sends the client its reply or the error.
     fn finish(self, server: &Arc<Server>, admitted: CommandResult) {
-        let ClientJob { recipient, job, unfinished, entry, .. } = self;
+        let ClientJob { recipient, job, unfinished, entry, request, .. } = self;
+        drop(request);
         let run = move |server: &Arc<Server>, reply: &mut Reply<'_>| {
             // It ends before the reply, after which the client may start its next job.
             let _entry = entry;
@@ -112,6 +116,7 @@ pub struct Jobs {
     /// For the threads, which must not keep the server alive.
     server: OnceLock<Weak<Server>>,
     open: OpenJobs,
+    queued: QueuedRequests,
 }
 
 impl Default for Jobs {
@@ -125,6 +130,7 @@ impl Default for Jobs {
             background: Pool::new(&BACKGROUND),
             server: OnceLock::new(),
             open: OpenJobs::default(),
+            queued: QueuedRequests::default(),
         }
     }
 }
@@ -172,11 +178,13 @@ impl Jobs {
     }
 
     /// Runs a job that finishes a command. Its reply or its error goes to the session's client.
+    /// `bytes` is the length of its request.
     pub fn run(
         &self,
+        data: &Data,
         (worker, session): (usize, &Session),
         purpose: Purpose,
-        job: Job,
+        (job, bytes): (Job, usize),
         unfinished: Unfinished,
     ) {
         let owner = match session.sender() {
@@ -191,14 +199,19 @@ impl Jobs {
             Class::Search => &self.searches,
         };
         let may_cancel = purpose.class != Class::Administration && !session.sender().is_trusted();
+        let is_refused = may_cancel && !self.queued.admit(data, bytes);
         let job = ClientJob {
             recipient: Recipient::new(worker, session),
             job,
             unfinished,
             cancelled_by: may_cancel.then(|| Arc::clone(session.client().flags())),
             entry: self.open.add(session.client().id(), purpose),
+            request: self.queued.add(data, bytes),
         };
-        self.send(pool, owner, Task::OfClient(Box::new(job)));
+        match is_refused {
+            true => self.refuse(Box::new(job), NO_MEMORY),
+            false => self.send(pool, owner, Task::OfClient(Box::new(job))),
+        }
     }
 
     /// Runs long work of the server itself, without a wait for the jobs of users.
@@ -222,11 +235,15 @@ impl Jobs {
         let is_removed = |task: &Task| matches!(task, Task::OfClient(job) if job.cancelled_by.is_some() && is_refused(job));
         for pool in [&self.long, &self.scripts, &self.searches] {
             for task in pool.remove_waiting(is_removed) {
-                let (Task::OfClient(job), error) = (task, error.clone()) else { continue };
-                // The job may have much memory to free.
-                self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
+                let Task::OfClient(job) = task else { continue };
+                self.refuse(job, error.clone());
             }
         }
+    }
+
+    fn refuse(&self, job: Box<ClientJob>, error: CommandError) {
+        // The job may have much memory to free.
+        self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
     }
 
     /// Whether a search waits for a thread.

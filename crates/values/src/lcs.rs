@@ -20,6 +20,12 @@ use std::ops::RangeInclusive;
 #[error("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")]
 pub struct TooLarge;
 
+/// Number of entries of the table between two calls of [`Proceed`].
+const STEP: usize = 1 << 16;
+
+/// Called between the steps of the work. Its error ends it.
+pub type Proceed<'p, E> = &'p mut dyn FnMut() -> Result<(), E>;
+
 /// A run of bytes that both values have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Match {
@@ -45,21 +51,20 @@ pub struct Matches {
     pub length: u32,
 }
 
-/// The length of the longest common subsequence. The table may take at most `limit` bytes.
+/// The length of the longest common subsequence. The values must pass the [`check`].
 ///
 /// # Errors
-/// [`TooLarge`].
-pub fn length(first: &[u8], second: &[u8], limit: u64) -> Result<u32, TooLarge> {
-    check(first.len(), second.len(), limit)?;
-    Ok(fill(first, second, |_, _| ()))
+/// Those of `proceed`.
+pub fn length<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<u32, E> {
+    fill(first, second, proceed, |_, _| ())
 }
 
-/// The longest common subsequence. The table may take at most `limit` bytes.
+/// The longest common subsequence. The values must pass the [`check`].
 ///
 /// # Errors
-/// [`TooLarge`].
-pub fn sequence(first: &[u8], second: &[u8], limit: u64) -> Result<Vec<u8>, TooLarge> {
-    let Matches { mut matches, length } = matches(first, second, 0, limit)?;
+/// Those of `proceed`.
+pub fn sequence<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<Vec<u8>, E> {
+    let Matches { mut matches, length } = matches(first, second, 0, proceed)?;
     matches.reverse();
     let mut sequence = Vec::with_capacity(length as usize);
     for run in matches {
@@ -68,20 +73,19 @@ pub fn sequence(first: &[u8], second: &[u8], limit: u64) -> Result<Vec<u8>, TooL
     Ok(sequence)
 }
 
-/// The runs of the longest common subsequence that have at least `shortest` bytes. The table may
-/// take at most `limit` bytes.
+/// The runs of the longest common subsequence that have at least `shortest` bytes. The values must
+/// pass the [`check`].
 ///
 /// # Errors
-/// [`TooLarge`].
-pub fn matches(
+/// Those of `proceed`.
+pub fn matches<E>(
     first: &[u8],
     second: &[u8],
     shortest: usize,
-    limit: u64,
-) -> Result<Matches, TooLarge> {
-    check(first.len(), second.len(), limit)?;
+    proceed: Proceed<'_, E>,
+) -> Result<Matches, E> {
     let mut ups = Bits::of(first.len() * second.len());
-    let length = fill(first, second, |place, up| ups.put(place, up));
+    let length = fill(first, second, proceed, |place, up| ups.put(place, up))?;
     let mut matches = Vec::new();
     walk_back(first, second, &ups, |run| {
         if run.length() >= shortest {
@@ -107,10 +111,19 @@ pub fn check(first: usize, second: usize, limit: u64) -> Result<(), TooLarge> {
 
 /// Fills the table row by row and returns its last entry. Passes to `tell`, for each entry in
 /// order, whether up is larger than left.
-fn fill(first: &[u8], second: &[u8], mut report: impl FnMut(usize, u64)) -> u32 {
+fn fill<E>(
+    first: &[u8],
+    second: &[u8],
+    proceed: Proceed<'_, E>,
+    mut report: impl FnMut(usize, u64),
+) -> Result<u32, E> {
     let mut row = vec![0u32; second.len() + 1];
-    let mut place = 0;
+    let (mut place, mut next_step) = (0, STEP);
     for byte in first {
+        if place >= next_step {
+            proceed()?;
+            next_step = place + STEP;
+        }
         let (mut corner, mut left) = (0, 0);
         for (other, entry) in second.iter().zip(&mut row[1..]) {
             let up = *entry;
@@ -122,7 +135,7 @@ fn fill(first: &[u8], second: &[u8], mut report: impl FnMut(usize, u64)) -> u32 
             place += 1;
         }
     }
-    row.last().copied().unwrap_or(0)
+    Ok(row.last().copied().unwrap_or(0))
 }
 
 /// Passes the runs to `tell`, from the last to the first.
@@ -170,6 +183,10 @@ mod tests {
     /// The default limit of Redis, `proto-max-bulk-len`: 512 MiB.
     const LIMIT: u64 = 512 << 20;
 
+    fn always() -> Result<(), ()> {
+        Ok(())
+    }
+
     fn run(first: RangeInclusive<usize>, second: RangeInclusive<usize>) -> Match {
         Match { first, second }
     }
@@ -177,39 +194,48 @@ mod tests {
     #[test]
     fn documented_example() {
         let (one, other) = (b"ohmytext", b"mynewtext");
-        assert_eq!(sequence(one, other, LIMIT).unwrap(), b"mytext");
-        assert_eq!(length(one, other, LIMIT), Ok(6));
+        assert_eq!(sequence(one, other, &mut always).unwrap(), b"mytext");
+        assert_eq!(length(one, other, &mut always), Ok(6));
         let both = vec![run(4..=7, 5..=8), run(2..=3, 0..=1)];
-        assert_eq!(matches(one, other, 0, LIMIT), Ok(Matches { matches: both, length: 6 }));
+        assert_eq!(matches(one, other, 0, &mut always), Ok(Matches { matches: both, length: 6 }));
         let long = vec![run(4..=7, 5..=8)];
-        assert_eq!(matches(one, other, 4, LIMIT), Ok(Matches { matches: long, length: 6 }));
-        assert_eq!(matches(one, other, 5, LIMIT), Ok(Matches { matches: vec![], length: 6 }));
+        assert_eq!(matches(one, other, 4, &mut always), Ok(Matches { matches: long, length: 6 }));
+        assert_eq!(matches(one, other, 5, &mut always), Ok(Matches { matches: vec![], length: 6 }));
     }
 
     #[test]
     fn nothing_in_common() {
         for (one, other) in [(&b""[..], &b""[..]), (b"abc", b""), (b"", b"abc"), (b"abc", b"xyz")] {
-            assert_eq!(sequence(one, other, LIMIT).unwrap(), b"");
+            assert_eq!(sequence(one, other, &mut always).unwrap(), b"");
             let none = Matches { matches: vec![], length: 0 };
-            assert_eq!(matches(one, other, 0, LIMIT), Ok(none));
+            assert_eq!(matches(one, other, 0, &mut always), Ok(none));
         }
     }
 
     #[test]
     fn ties_go_as_in_redis() {
-        assert_eq!(sequence(b"ab", b"ba", LIMIT).unwrap(), b"b");
-        assert_eq!(sequence(b"abcabc", b"cbacba", LIMIT).unwrap(), b"cbc");
-        assert_eq!(matches(b"ab", b"ba", 0, LIMIT).unwrap().matches, [run(1..=1, 0..=0)]);
+        assert_eq!(sequence(b"ab", b"ba", &mut always).unwrap(), b"b");
+        assert_eq!(sequence(b"abcabc", b"cbacba", &mut always).unwrap(), b"cbc");
+        assert_eq!(matches(b"ab", b"ba", 0, &mut always).unwrap().matches, [run(1..=1, 0..=0)]);
     }
 
     #[test]
     fn limit() {
         // (3 + 1) × (4 + 1) entries of 4 bytes.
-        assert_eq!(length(b"abc", b"abcd", 80), Ok(3));
-        assert_eq!(length(b"abc", b"abcd", 79), Err(TooLarge));
-        assert_eq!(sequence(b"abc", b"abcd", 79), Err(TooLarge));
-        let long = vec![0; 20_000];
-        assert_eq!(matches(&long, &long, 0, LIMIT), Err(TooLarge));
+        assert_eq!(check(3, 4, 80), Ok(()));
+        assert_eq!(check(3, 4, 79), Err(TooLarge));
+        assert_eq!(check(20_000, 20_000, LIMIT), Err(TooLarge));
+    }
+
+    #[test]
+    fn the_caller_can_end_the_work() {
+        let (long, mut calls) = (vec![0; 1 << 20], 0);
+        let mut proceed = || {
+            calls += 1;
+            if calls < 3 { Ok(()) } else { Err("ended") }
+        };
+        assert_eq!(length(&long, &long, &mut proceed), Err("ended"));
+        assert_eq!(sequence(&long[..1000], &long[..1000], &mut proceed), Err("ended"));
     }
 
     /// With the whole table, as Redis has it.
@@ -251,9 +277,9 @@ mod tests {
         fn agrees_with_the_table(first in "[abc]{0,40}", second in "[abcd]{0,40}") {
             let (first, second) = (first.as_bytes(), second.as_bytes());
             let expected = slowly(first, second);
-            prop_assert_eq!(length(first, second, LIMIT), Ok(expected.length));
-            prop_assert_eq!(sequence(first, second, LIMIT).unwrap().len(), expected.length as usize);
-            prop_assert_eq!(matches(first, second, 0, LIMIT), Ok(expected));
+            prop_assert_eq!(length(first, second, &mut always), Ok(expected.length));
+            prop_assert_eq!(sequence(first, second, &mut always).unwrap().len(), expected.length as usize);
+            prop_assert_eq!(matches(first, second, 0, &mut always), Ok(expected));
         }
     }
 }

@@ -4,7 +4,7 @@ use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_values::lcs::{self, TooLarge};
+use aryavarth_values::lcs::{self, Proceed};
 
 use crate::definition::Command;
 
@@ -65,7 +65,10 @@ fn lcs(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     }
     let first = cx.string(&args[1]).value()?.map_or_else(Vec::new, |value| value.bytes);
     let second = cx.string(&args[2]).value()?.map_or_else(Vec::new, |value| value.bytes);
-    answer_lcs(&first, &second, options, limit, reply).map_err(CommandError::because)
+    lcs::check(first.len(), second.len(), limit).map_err(CommandError::because)?;
+    let table = if options.wanted == Wanted::Length { 0 } else { first.len() * second.len() / 8 };
+    cx.reserve(table + second.len() * size_of::<u32>())?;
+    answer_lcs(&first, &second, options, &mut || cx.work().check_client(), reply)
 }
 
 fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
@@ -102,14 +105,14 @@ fn answer_lcs(
     first: &[u8],
     second: &[u8],
     options: LcsOptions,
-    limit: u64,
+    proceed: Proceed<'_, CommandError>,
     reply: &mut Reply<'_>,
-) -> Result<(), TooLarge> {
+) -> CommandResult {
     match options.wanted {
-        Wanted::Sequence => reply.bulk(&lcs::sequence(first, second, limit)?),
-        Wanted::Length => reply.integer(lcs::length(first, second, limit)?.into()),
+        Wanted::Sequence => reply.bulk(&lcs::sequence(first, second, proceed)?),
+        Wanted::Length => reply.integer(lcs::length(first, second, proceed)?.into()),
         Wanted::Ranges => {
-            let found = lcs::matches(first, second, options.shortest, limit)?;
+            let found = lcs::matches(first, second, options.shortest, proceed)?;
             reply.map(2);
             reply.bulk(b"matches");
             reply.array(found.matches.len());

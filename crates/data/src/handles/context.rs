@@ -420,6 +420,8 @@ impl<'c, 's> Context<'c, 's> {
         key: &[u8],
         take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
+        // A command can name many keys, and work long on each.
+        self.work().check_client()?;
         super::opening::open(self, key, Opening::Read)?;
         let answer = self.find(key, take)?;
         if self.data().eviction.uses.kept() != Kept::Nothing {

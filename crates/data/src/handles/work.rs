@@ -12,8 +12,8 @@ use super::copies::LONG_WRITE;
 use crate::error::{CommandResult, DISCONNECTED, Needs};
 use crate::{ClientFlags, Context};
 
-/// Maximum number of elements that a command reads on its worker.
-const MAX_ON_WORKER: usize = 10_000;
+/// Maximum number of elements that a command or a transaction reads on its worker.
+pub const MAX_ELEMENTS_ON_WORKER: usize = 10_000;
 /// Maximum number of arguments of a command or a transaction that runs on its worker.
 pub const MAX_ARGUMENTS_ON_WORKER: usize = 5000;
 /// Number of elements after which the reader pauses, so that the store can free memory.
@@ -45,10 +45,9 @@ impl ElementReads {
     pub const UNLIMITED: ElementReads =
         ElementReads { count: 0, most: usize::MAX, has_other_keys: false };
     pub(super) const ON_WORKER: ElementReads =
-        ElementReads { most: MAX_ON_WORKER, ..ElementReads::UNLIMITED };
+        ElementReads { most: MAX_ELEMENTS_ON_WORKER, ..ElementReads::UNLIMITED };
 
     /// Number of elements that the command has read.
-    #[cfg(any(test, feature = "simulation"))]
     pub fn count(&self) -> usize {
         self.count
     }
@@ -129,6 +128,7 @@ impl Work<'_, '_, '_> {
     }
 
     /// Ends work on another thread if its client was killed, or its user revoked.
+    #[inline]
     pub fn check_client(&self) -> CommandResult {
         if self.may_stop() { check_connected(self.cx.caller.flags) } else { Ok(()) }
     }
@@ -147,6 +147,7 @@ impl Work<'_, '_, '_> {
     }
 
     /// Whether the work may end with its connection. A replay has acknowledged its writes.
+    #[inline]
     pub(crate) fn may_stop(&self) -> bool {
         self.may_stop_on(self.cx.access.thread)
     }

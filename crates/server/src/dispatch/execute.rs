@@ -38,6 +38,8 @@ pub(super) struct Ran {
     pub kind: Option<Kind>,
     /// For a transaction, the class of its job.
     pub class: Option<Class>,
+    /// Bytes of the commands of a transaction.
+    pub queued_bytes: usize,
 }
 
 impl Turn<'_> {
@@ -56,9 +58,11 @@ impl Turn<'_> {
         let protocol = session.protocol();
         let sender = session.sender();
         let kind = timing::kind_of(session, spec);
-        let class = match spec.special {
-            Special::Exec => session.transaction().map(transaction::class_of),
-            _ => None,
+        let (class, queued_bytes) = match session.transaction() {
+            Some(it) if spec.special == Special::Exec => {
+                (Some(transaction::class_of(it)), it.memory())
+            }
+            _ => (None, 0),
         };
         // A forwarded request may follow a write of the same client that is not committed here yet.
         let visibility = match place.is_writer || output.is_held() || sender != Sender::Client {
@@ -114,7 +118,7 @@ impl Turn<'_> {
             output.truncate(start);
             self.write_error(output, protocol, &error);
         }
-        Ok(Ran { place, start, depends, after, outcome, kind, class })
+        Ok(Ran { place, start, depends, after, outcome, kind, class, queued_bytes })
     }
 
     #[inline(always)]

@@ -86,7 +86,7 @@ impl Turn<'_> {
         session: &mut Session,
         spec: &'static Registered,
         args: Args<'_>,
-        Ran { place, after, outcome, kind, class, .. }: Ran,
+        Ran { place, after, outcome, kind, class, queued_bytes, .. }: Ran,
     ) -> Flow {
         match after {
             After::Nothing => Flow::Next,
@@ -105,7 +105,8 @@ impl Turn<'_> {
                 let job = if may_write { job } else { still_leading(place.needed, job) };
                 let class = class.unwrap_or_else(|| class_of(spec));
                 let purpose = Purpose { command: spec, class, may_write };
-                self.server.jobs.run((self.worker, session), purpose, job, unfinished);
+                let (server, job) = (self.server, (job, args.bytes() + queued_bytes));
+                server.jobs.run(&server.data, (self.worker, session), purpose, job, unfinished);
                 Flow::Blocked(Wait::Job)
             }
         }

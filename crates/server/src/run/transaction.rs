@@ -21,7 +21,7 @@ use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
-use aryavarth_data::handles::work::Thread;
+use aryavarth_data::handles::work::{MAX_ELEMENTS_ON_WORKER, Thread};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
@@ -43,9 +43,11 @@ const DISCARDED: CommandError =
 const WATCHED_AT_ONCE: usize = 8192;
 
 /// Number of commands up to which a transaction reads no clock: each moves it if it takes long.
-const UNTIMED_COMMANDS: usize = 256;
+const UNTIMED_COMMANDS: usize = 4;
 /// The categories of commands that may read many elements.
-const COLLECTIONS: [Categories; 6] = [
+const COLLECTIONS: [Categories; 8] = [
+    Categories::BITMAP,
+    Categories::HYPERLOGLOG,
     Categories::HASH,
     Categories::LIST,
     Categories::SET,
@@ -193,10 +195,10 @@ fn can_run_again(spec: &Spec) -> bool {
     spec.is_script() || spec.special == Special::Select || !has_other_effects
 }
 
-/// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
+/// Whether a transaction may take long, and cannot leave its worker once it has begun.
 fn may_take_long_once(transaction: &Transaction) -> bool {
     let may_take_long = |(spec, args): (&Spec, Args<'_>)| match spec.full_name {
-        "keys" | "scan" | "lcs" | "sort" | "sort_ro" => true,
+        "keys" | "scan" | "lcs" | "sort" | "sort_ro" | "copy" | "dump" | "restore" => true,
         "publish" => args[1].len() > SHORT_CHANNEL,
         "pubsub|channels" | "pubsub|shardchannels" => args.len() > 2,
         name if name.starts_with("function|") => true,
@@ -206,8 +208,10 @@ fn may_take_long_once(transaction: &Transaction) -> bool {
             is_of_collection && !spec.flags.contains(Flags::FAST)
         }
     };
+    let with_keys =
+        || transaction.commands().filter(|(spec, _)| !spec.key_specs.is_empty()).count();
     !transaction.commands().all(|(spec, _)| can_run_again(spec))
-        && transaction.commands().any(may_take_long)
+        && (transaction.commands().any(may_take_long) || with_keys() > UNTIMED_COMMANDS)
 }
 
 /// The class of a transaction's job.
@@ -293,9 +297,13 @@ fn run_each(
     if transaction.has(Flags::ADMIN) {
         cx.data().work().outlive_client();
     }
-    let mut may_have_changed_users = false;
+    let (mut may_have_changed_users, mut elements) = (false, 0);
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
+        if elements > MAX_ELEMENTS_ON_WORKER && cx.turn.access.thread == Thread::WorkerInMovableUnit
+        {
+            return Err(Needs::OtherThread.into());
+        }
         if let Some(allowance) = &mut allowance {
             cx.check_limits(allowance)?;
         } else {
@@ -317,6 +325,7 @@ fn run_each(
             permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
             cx.run_part(entry, args, reply)
         });
+        elements += cx.turn.access.element_reads.count();
         may_have_changed_users |=
             spec.flags.contains(Flags::ADMIN) && spec.full_name.starts_with("acl|");
         let Err(error) = result else { continue };

@@ -116,6 +116,22 @@ fn keys_lists_those_of_one_moment() {
 }
 
 #[test]
+fn the_commands_of_a_transaction_add_up_to_long_work() {
+    let (mut test, disk) = start_on_test_disk();
+    let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
+    writer.push(5000);
+    for lines in [&["LPOS list x"; 4][..], &["CLIENT SETNAME a", "GET a"].repeat(5)] {
+        reader.call("MULTI");
+        lines.iter().for_each(|line| _ = reader.call(line));
+        let held = disk.hold_job(1, || reader.send("EXEC"));
+        assert_eq!(writer.call("GET key"), Reply::Null);
+        drop(held);
+        assert!(matches!(reader.reply(), Reply::Array(all) if all.len() == lines.len()));
+    }
+    test.stop();
+}
+
+#[test]
 fn a_command_waits_if_another_one_has_popped_many_items_before() {
     const LENGTH: usize = 20_000;
     let mut test = Test::new("os");

@@ -121,6 +121,43 @@ fn long_work_in_a_transaction_or_a_script_leaves_the_worker_and_is_undone() {
 }
 
 #[test]
+fn the_requests_of_queued_jobs_count_as_memory_of_clients() {
+    let (server, mut operator) = start();
+    run(&mut operator, "CONFIG SET maxmemory-clients 64mb");
+    let _running: Vec<_> = (0..3).map(|_| begin(&server, &[&COSTLY_READ])).collect();
+    await_clients(&mut operator, "json.get", 3);
+    let value = "x".repeat(5 << 20);
+    let queue = |count| {
+        let client = begin(&server, &[&["SET", "k", &value]]);
+        await_clients(&mut operator, "set", count);
+        client
+    };
+    let _queued: Vec<_> = (1..=7).map(queue).collect();
+    let refused = begin(&server, &[&["SET", "k", &value]]).reply();
+    assert!(format!("{refused:?}").contains("maxmemory-clients"), "{refused:?}");
+    run(&mut log_in(&server, "ann"), "KEYS *");
+    run(&mut operator, "CLIENT KILL USER bob");
+    await_failures(&mut operator, "set", 8);
+    run(&mut operator, &format!("SET k {value}"));
+}
+
+#[test]
+fn the_patterns_of_a_user_have_a_limited_cost() {
+    let (_server, mut client) = start();
+    let many =
+        |rule: &str| String::from_iter((0..1200).map(|it| rule.replace('#', &it.to_string())));
+    let quadratic = format!("*a{}b*", "?".repeat(300));
+    for rules in
+        [format!(" ~{quadratic}"), format!(" (&{quadratic})"), many(" ~*#*"), many(" (&*#*)")]
+    {
+        let line = format!("ACL SETUSER new{rules}");
+        let reply = client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap();
+        assert!(matches!(reply, Reply::Error(text) if text.contains("too complex")), "{rules:.20}");
+    }
+    run(&mut client, &format!("ACL SETUSER new{}", many(" ~tenant:#:*")));
+}
+
+#[test]
 fn a_transaction_of_the_operator_does_not_wait_for_a_script() {
     let (server, mut operator) = start();
     let _client = begin(&server, &[&ENDLESS_WRITE]);

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 
 use crate::Data;
-use aryavarth::{Error, ScanPosition};
+use aryavarth::{EntryRef, Error, ScanPosition};
 use aryavarth_resp::{CountedItems, Reply};
 use aryavarth_values::glob::{self, Pattern, Prefix, TooComplex};
 use aryavarth_values::integer;
 use aryavarth_values::types::ValueType;
 
-use super::{Asker, each_entry, each_key_of_snapshot, offload};
+use super::{Asker, LONGEST_STEP, each_entry, each_key_of_snapshot, offload};
 use crate::Context;
 use crate::error::CommandResult;
 use crate::handles::context::Mode;
@@ -135,11 +135,11 @@ pub fn show_page(
     let is_short = asked.count <= AT_ONCE && stored <= LARGE_STORE && !matches.is_slow();
     if is_short && !view.has_to_wait() {
         let page = || go_over((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
-        return Ok(cx.access.attempt.waiting().during(page)?);
+        return cx.access.attempt.waiting().during(page);
     }
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        Ok(go_over((data, &asker), &view, &scope, (&asked, &matches), reply)?)
+        go_over((data, &asker), &view, &scope, (&asked, &matches), reply)
     })
 }
 
@@ -150,7 +150,7 @@ fn go_over(
     scope: &Scope,
     (asked, matches): (&Scan, &Matches),
     reply: &mut Reply<'_>,
-) -> aryavarth::Result<()> {
+) -> CommandResult {
     let accept =
         |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
     let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
@@ -159,7 +159,7 @@ fn go_over(
         let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
         shown.for_each(|(key, _)| found.add().bulk(key));
     }
-    let scanned = asker.keyspace.scan(asked.from, asked.count, |entry| {
+    let mut show = |entry: EntryRef<'_>| {
         let is_there = match view.fate(entry.key, now) {
             None => true,
             // Shown above, in the first call.
@@ -171,15 +171,23 @@ fn go_over(
         {
             found.add().bulk(entry.key);
         }
-    })?;
-    if let Some(error) = scanned.corruption {
-        if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
-            return Err(error);
+    };
+    let (mut next, mut left) = (Some(asked.from), asked.count);
+    while let (Some(position), step @ 1..) = (next, left.min(LONGEST_STEP)) {
+        if left < asked.count {
+            asker.check(data)?;
         }
-        tracing::error!(%error, "SCAN left out a key that cannot be read");
+        let scanned = asker.keyspace.scan(position, step, &mut show)?;
+        if let Some(error) = scanned.corruption {
+            if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
+                return Err(error.into());
+            }
+            tracing::error!(%error, "SCAN left out a key that cannot be read");
+        }
+        (next, left) = (scanned.next, left - step);
     }
     reply.array(2);
-    let cursor = scanned.next.map_or(0, |next| asked.cursor_base + next.number());
+    let cursor = next.map_or(0, |next| asked.cursor_base + next.number());
     reply.bulk(integer::Text::of_u64(cursor).as_bytes());
     found.write_array(reply);
     Ok(())
