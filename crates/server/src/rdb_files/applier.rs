@@ -1,7 +1,9 @@
 //! Runs the commands of a Redis on this server, many at once.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 
 use aryavarth_connections::net::Workers;
 use aryavarth_containment::contain;
@@ -148,6 +150,11 @@ impl<'d> Applier<'d> {
     }
 }
 
+/// Creates files without a name beside the store, for the entries of long streams.
+pub(crate) fn spools_in(directory: PathBuf) -> impl Fn() -> io::Result<File> + Send {
+    move || tempfile::tempfile_in(&directory)
+}
+
 /// The commands that add a part of an RDB file.
 ///
 /// # Errors
@@ -171,12 +178,17 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
 }
 
 fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
-    let mut commands = Vec::new();
-    let added = dump::append(&key, &object_of(&key, value)?, 0, &mut |command| {
+    let (piece, mut commands) = (object_of(&key, value)?, Vec::new());
+    let added = dump::append(&key, &piece, 0, &mut |command| {
         commands.push(command);
         Ok(())
     });
     added.map_err(|error| error.to_string())?;
+    if let rdb::Object::Stream(stream) = &piece
+        && stream.last_id != rdb::EntryId::default()
+    {
+        commands.push(dump::set_counters(&key, stream));
+    }
     commands.extend(expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at)));
     Ok(commands)
 }
@@ -229,7 +241,7 @@ mod tests {
             [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
         let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
         assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
-        let (mut reader, mut commands) = (reader().in_pieces(), Vec::new());
+        let (mut reader, mut commands) = (reader().in_pieces(tempfile::tempfile), Vec::new());
         while let Some(item) = reader.read().unwrap() {
             for command in commands_for(item).unwrap() {
                 aryavarth_write_path::Commands::each(&command.packed(), |words, _| {
@@ -238,6 +250,40 @@ mod tests {
             }
         }
         commands
+    }
+
+    #[test]
+    fn a_stream_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let id = |number| rdb::EntryId::new(number, 1);
+        let entry = |number| rdb::StreamEntry {
+            id: id(number),
+            fields: vec![(b"f".to_vec(), format!("value {number}").into_bytes())],
+        };
+        let groups = vec![rdb::Group {
+            name: b"group".to_vec(),
+            last_id: id(7),
+            entries_read: Some(7),
+            consumers: vec![rdb::Consumer { name: b"c".to_vec(), seen_at: 5, active_at: Some(4) }],
+            // Its entry is deleted.
+            pending: vec![rdb::Pending { id: id(0), consumer: 0, delivered_at: 3, deliveries: 2 }],
+        }];
+        let commands = commands_of(&Object::Stream(rdb::Stream {
+            entries: (1..=COUNT).map(entry).collect(),
+            last_id: id(9000),
+            max_deleted_id: id(8000),
+            entries_added: 7000,
+            groups: groups.clone(),
+            producers: None,
+        }));
+        let Ok(Object::Stream(first)) = rdb::decode(&commands[0][3], usize::MAX) else { panic!() };
+        assert!(first.entries.is_empty() && first.groups[0].pending == groups[0].pending);
+        let added = (1..=COUNT).map(|number| format!("XADD k {number}-1 f value {number}"));
+        let last = [
+            "XSETID k 9000-1 ENTRIESADDED 7000 MAXDELETEDID 8000-1".to_owned(),
+            format!("PEXPIREAT k {DEADLINE}"),
+        ];
+        let lines = commands[1..].iter().map(|it| String::from_utf8(it.join(&b' ')).unwrap());
+        assert!(lines.eq(added.chain(last)));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use aryavarth_settings::Switch;
 use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
 
-use super::applier::{Applier, commands_for};
+use super::applier::{Applier, commands_for, spools_in};
 use super::found::Found;
 use crate::loading::Loading;
 use crate::server::Server;
@@ -78,6 +78,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     let applier =
         Applier::open(&server.workers).map_err(|source| wrong(found.mark.path(), source))?;
     let mut loader = Loader {
+        directory: server.config.current().dir.clone(),
         loading: &server.loading,
         applier,
         path: PathBuf::new(),
@@ -128,6 +129,8 @@ fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
 struct Loader<'s> {
     loading: &'s Loading,
     applier: Applier<'static>,
+    /// That of the store.
+    directory: PathBuf,
     /// The current file.
     path: PathBuf,
     /// Length of the files before it.
@@ -165,7 +168,7 @@ impl Loader<'_> {
         let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
             .within(memory_for_input())
-            .in_pieces();
+            .in_pieces(spools_in(self.directory.clone()));
         loop {
             let offset = reader.offset();
             match reader.read() {

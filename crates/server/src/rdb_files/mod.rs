@@ -29,7 +29,9 @@ pub(crate) mod state;
 mod store_copy;
 mod transfer;
 
-pub(crate) use applier::{Applier, Destination, Refused, cause_of, commands_for, first_error};
+pub(crate) use applier::{
+    Applier, Destination, Refused, cause_of, commands_for, first_error, spools_in,
+};
 pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load, memory_for_input};

@@ -46,9 +46,7 @@ impl Key<'_> {
     }
 
     fn add_pieces(&self, large: &Large<'_>, add: &mut Add<'_>) -> io::Result<()> {
-        let Some(Stream { last_id, max_deleted_id, entries_added, groups, producers, .. }) =
-            large.stream_state()?
-        else {
+        let Some(state) = large.stream_state()? else {
             let mut offset = 0;
             for (number, piece) in large.pieces().enumerate() {
                 let piece = piece?;
@@ -62,11 +60,12 @@ impl Key<'_> {
             }
             return Ok(());
         };
+        let (counters, Stream { groups, producers, .. }) =
+            (set_counters(&self.name, &state), state);
         // Groups and producers come first, as only `RESTORE` keeps all that they know.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
         large.pieces().try_for_each(|piece| append(&self.name, &piece?, 0, add))?;
-        let counters = self.begin("XSETID").arg(text(last_id)).arg("ENTRIESADDED");
-        add(counters.number(entries_added).arg("MAXDELETEDID").arg(text(max_deleted_id)))
+        add(counters)
     }
 
     fn restore(&self, object: &Object, expires_at: Option<u64>) -> Command {
@@ -114,6 +113,12 @@ pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io:
         }),
         Object::Module(_) => Err(malformed()),
     }
+}
+
+/// The command that gives the stream at `key` the counters of `stream`, after its last entry.
+pub fn set_counters(key: &[u8], stream: &Stream) -> Command {
+    let command = cmd("XSETID").arg(key).arg(text(stream.last_id)).arg("ENTRIESADDED");
+    command.number(stream.entries_added).arg("MAXDELETEDID").arg(text(stream.max_deleted_id))
 }
 
 fn text(id: EntryId) -> String {

@@ -26,7 +26,7 @@ use aryavarth_topology::reserved::is_reserved;
 use aryavarth_topology::{ELEMENTS, Slot};
 
 pub use self::chunked::Chunked;
-pub use self::commands::append;
+pub use self::commands::{append, set_counters};
 pub use self::large::Large;
 use crate::elements::{self, CollectionId, Element, MainParts, Part};
 use crate::rdb::Object;

@@ -35,7 +35,9 @@ mod string;
 mod write;
 mod ziplist;
 
-pub use file::{Entry, Item, RdbError, RdbReader, RdbWriter, Unsupported, Value, is_rdb_file};
+pub use file::{
+    Entry, Item, RdbError, RdbReader, RdbWriter, Spool, Unsupported, Value, is_rdb_file,
+};
 pub use functions::{decode_functions, encode_functions};
 pub use library::entry_of_library;
 pub use module::{ModuleField, ModuleReader};

@@ -117,14 +117,9 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
             reader.u64()?;
             expiring_hash(reader)?
         }
-        kind::STREAM_1 => Object::Stream(stream::read(reader, Layout::First)?),
-        kind::STREAM_2 => Object::Stream(stream::read(reader, Layout::Second)?),
-        kind::STREAM_3 => Object::Stream(stream::read(reader, Layout::Third)?),
-        kind::STREAM_4 => Object::Stream(stream::read(reader, Layout::Fourth)?),
-        kind::STREAM_5 => Object::Stream(stream::read(reader, Layout::Fifth)?),
         kind::MODULE => Object::Module(module::read(reader.length()?, reader)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
-        _ => return None,
+        other => Object::Stream(stream::read(reader, Layout::of(other)?)?),
     };
     is_valid(&object).then_some(object)
 }

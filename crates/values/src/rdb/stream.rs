@@ -17,6 +17,7 @@
 //! ```
 
 use super::object::{Consumer, EntryId, Group, Pending, Stream, StreamEntries};
+use super::read::kind;
 use super::string::{Reader, write_length, write_string};
 use crate::stream::{Message, Producers, Retention, StreamId};
 
@@ -35,6 +36,20 @@ pub(super) enum Layout {
     Fifth,
 }
 
+impl Layout {
+    /// `None` if the type is no stream.
+    pub fn of(number: u8) -> Option<Layout> {
+        Some(match number {
+            kind::STREAM_1 => Layout::First,
+            kind::STREAM_2 => Layout::Second,
+            kind::STREAM_3 => Layout::Third,
+            kind::STREAM_4 => Layout::Fourth,
+            kind::STREAM_5 => Layout::Fifth,
+            _ => return None,
+        })
+    }
+}
+
 /// A list of ids of pending entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum List {
@@ -43,17 +58,29 @@ enum List {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
+    let entries = read_nodes(reader)?;
+    let (stream, length) = read_state(reader, layout, entries)?;
+    (stream.entries.len() as u64 == length).then_some(stream)
+}
+
+pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Option<StreamEntries> {
     let mut entries = StreamEntries::default();
     for _ in 0..reader.count()? {
         let id = node_id(&reader.string()?)?;
         let node = reader.string()?.into_owned();
         entries.add_node(id, node, |length| reader.charge(length))?;
     }
+    Some(entries)
+}
+
+/// Reads what follows the nodes. `entries` are at least the first ones. Also returns the number of all.
+pub(super) fn read_state(
+    reader: &mut Reader<'_>,
+    layout: Layout,
+    entries: StreamEntries,
+) -> Option<(Stream, u64)> {
     let length = reader.length()?;
     let last_id = read_id(reader)?;
-    if entries.len() as u64 != length {
-        return None;
-    }
     let mut stream = Stream { entries, last_id, entries_added: length, ..Stream::default() };
     if layout >= Layout::Second {
         // The first id is that of the first entry.
@@ -68,7 +95,7 @@ pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
     if layout >= Layout::Fourth {
         stream.producers = Some(read_producers(reader)?).filter(Producers::is_used).map(Box::new);
     }
-    Some(stream)
+    Some((stream, length))
 }
 
 fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {

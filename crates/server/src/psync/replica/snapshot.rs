@@ -16,7 +16,7 @@ use super::Source;
 use super::follow::{Failure, check, check_flush};
 use super::indexes::{self, Flushes};
 use super::link::{Conversation, Input};
-use crate::rdb_files::{Refused, commands_for, memory_for_input};
+use crate::rdb_files::{Refused, commands_for, memory_for_input, spools_in};
 use crate::replacement::Loader;
 use crate::server::Server;
 
@@ -37,7 +37,8 @@ pub(super) fn stage(
         |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
     let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
-    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(), 0);
+    let spools = spools_in(server.config.current().dir.clone());
+    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(spools), 0);
     let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
     let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
     while let Some(item) = contain("RDB stream", || snapshot.read()).map_err(panicked)?? {

@@ -33,7 +33,8 @@ const STRING: &[Part] = &[Text];
 const STRINGS: &[Part] = &[Each(&[Text])];
 const EXPIRING_FIELDS: Part = Each(&[N, Text, Text]);
 
-const NODES: Part = Each(&[Text, Text]);
+pub(super) const NODE: &[Part] = &[Text, Text];
+const NODES: Part = Each(NODE);
 const PENDING: Part = Each(&[RAW_ID, MOMENT, N]);
 const CONSUMERS: Part = Each(&[Text, MOMENT, Each(&[RAW_ID])]);
 /// With the time at which they were last active.

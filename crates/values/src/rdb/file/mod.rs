@@ -15,6 +15,7 @@ mod extent;
 mod input;
 mod module;
 mod pieces;
+mod stream_pieces;
 mod unsupported;
 mod writer;
 
@@ -25,10 +26,12 @@ use std::io::{self, BufRead};
 use self::extent::{N, Part, pass};
 use self::input::Input;
 use self::pieces::Rest;
+use self::stream_pieces::SpooledStream;
 use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
 
+pub use stream_pieces::Spool;
 pub use unsupported::Unsupported;
 pub use writer::RdbWriter;
 
@@ -90,7 +93,7 @@ pub enum Item {
     Library(Vec<u8>),
     Entry(Box<Entry>),
     /// Further elements of the last entry, if the reader has [pieces](RdbReader::in_pieces). Only the last
-    /// piece of a key has its deadline.
+    /// piece of a key has its deadline. The last piece of a stream has its counters, and no entries.
     More(Box<Entry>),
     Unsupported(Unsupported),
 }
@@ -131,6 +134,8 @@ fn dialect(start: &[u8]) -> Option<(Dialect, u16)> {
     Some((dialect, version?))
 }
 
+type CreateSpool = dyn Fn() -> io::Result<Box<dyn Spool>> + Send;
+
 /// Reads an RDB file.
 pub struct RdbReader<R> {
     input: Input<R>,
@@ -145,9 +150,11 @@ pub struct RdbReader<R> {
     keys_with_metadata: u64,
     /// What the search module has written, if that was the last data of a module.
     search_data: Option<Vec<u8>>,
-    has_pieces: bool,
+    /// Set if the reader has pieces.
+    create_spool: Option<Box<CreateSpool>>,
     /// The collection whose next piece follows.
     rest: Option<Rest>,
+    spooled: Option<Box<SpooledStream>>,
     has_ended: bool,
 }
 
@@ -181,8 +188,9 @@ impl<R: BufRead> RdbReader<R> {
             stream_database: 0,
             keys_with_metadata: 0,
             search_data: None,
-            has_pieces: false,
+            create_spool: None,
             rest: None,
+            spooled: None,
             has_ended: false,
         })
     }
@@ -203,9 +211,14 @@ impl<R: BufRead> RdbReader<R> {
         RdbReader { memory, longest, ..self }
     }
 
-    /// A list, set, sorted set or hash that would be too long continues in [`Item::More`].
-    pub fn in_pieces(self) -> RdbReader<R> {
-        RdbReader { has_pieces: true, ..self }
+    /// A collection that would be too long continues in [`Item::More`]. For each such stream, `create_spool`
+    /// provides an empty file.
+    pub fn in_pieces<S: Spool + 'static>(
+        self,
+        create_spool: impl Fn() -> io::Result<S> + Send + 'static,
+    ) -> RdbReader<R> {
+        let create = move || create_spool().map(|spool| Box::new(spool) as Box<dyn Spool>);
+        RdbReader { create_spool: Some(Box::new(create)), ..self }
     }
 
     /// What follows the end of the RDB file.
@@ -242,6 +255,9 @@ impl<R: BufRead> RdbReader<R> {
         }
         if let Some(rest) = self.rest.take() {
             return Ok(Some(Item::More(Box::new(self.later_piece(rest)?))));
+        }
+        if let Some(spooled) = self.spooled.take() {
+            return Ok(Some(Item::More(Box::new(self.later_stream_piece(spooled)?))));
         }
         let mut expires_at = None;
         loop {
@@ -344,16 +360,8 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Parses the bytes that the input has kept.
     fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
-        let Some(bytes) = self.input.kept() else { return Value::TooLong };
-        let mut room = self.memory;
-        let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
-        // Compressed strings become longer.
-        let mut reader = Reader::charged(bytes, self.longest.saturating_mul(2), &mut take);
-        let object = parse(&mut reader);
-        if reader.lacks_memory() {
-            return Value::TooLong;
-        }
-        object.map_or(Value::Malformed, Value::Object)
+        let limits = (self.longest, self.memory);
+        parse_kept(&mut self.input, limits, parse).map_or_else(Value::from, Value::Object)
     }
 
     fn string(&mut self) -> Result<Vec<u8>, RdbError> {
@@ -392,5 +400,34 @@ impl<R: BufRead> RdbReader<R> {
         // Redis writes 0 with `rdbchecksum no`.
         let matches = checksum == expected || checksum == 0;
         if matches { Ok(()) } else { Err(RdbError::Checksum { offset }) }
+    }
+}
+
+/// Parses the bytes that `input` has kept, within the limits of a value.
+fn parse_kept<T>(
+    input: &mut Input<impl BufRead>,
+    (longest, mut room): (usize, u64),
+    parse: impl FnOnce(&mut Reader<'_>) -> Option<T>,
+) -> Result<T, Unparsed> {
+    let bytes = input.kept().ok_or(Unparsed::TooLong)?;
+    let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
+    // Compressed strings become longer.
+    let mut reader = Reader::charged(bytes, longest.saturating_mul(2), &mut take);
+    let parsed = parse(&mut reader);
+    if reader.lacks_memory() { Err(Unparsed::TooLong) } else { parsed.ok_or(Unparsed::Malformed) }
+}
+
+#[derive(Clone, Copy)]
+enum Unparsed {
+    TooLong,
+    Malformed,
+}
+
+impl From<Unparsed> for Value {
+    fn from(why: Unparsed) -> Value {
+        match why {
+            Unparsed::TooLong => Value::TooLong,
+            Unparsed::Malformed => Value::Malformed,
+        }
     }
 }

@@ -5,13 +5,15 @@
 //!                             └ Entry ┘   └ More ┘    └ More, with the deadline of the key
 //! ```
 //!
-//! Each piece is parsed as a value of its own. A stream has no pieces, as its groups follow its entries.
+//! Each piece is parsed as a value of its own. Streams have [other pieces](super::stream_pieces).
 
 use std::io::BufRead;
 
 use super::extent::{Part, pass};
+use super::input::Input;
 use super::{Entry, RdbError, RdbReader, Value};
 use crate::rdb::read;
+use crate::rdb::stream::Layout;
 use crate::rdb::string::LENGTH_64;
 
 /// The first piece has at most this part of the longest value, and this part of its memory.
@@ -24,7 +26,7 @@ const LATER: Size = Size { bytes: 1 << 20, elements: 1000 };
 
 /// A piece ends with the element that reaches one of these.
 #[derive(Clone, Copy)]
-struct Size {
+pub(super) struct Size {
     bytes: u64,
     elements: u64,
 }
@@ -48,9 +50,15 @@ impl<R: BufRead> RdbReader<R> {
         kind: u8,
         parts: &'static [Part],
     ) -> Result<Entry, RdbError> {
+        let has_pieces = self.create_spool.is_some();
+        let bytes = (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY);
+        let size = Size { bytes, elements: self.memory / ELEMENT_MEMORY };
+        if let Some(layout) = Layout::of(kind).filter(|_| has_pieces) {
+            return self.first_stream_piece((key, expires_at), (kind, layout), &parts[1..], size);
+        }
         let (header, element) = match parts {
-            [Part::Each(element)] if self.has_pieces => (Vec::new(), *element),
-            [Part::Bytes(8), Part::Each(element)] if self.has_pieces => {
+            [Part::Each(element)] if has_pieces => (Vec::new(), *element),
+            [Part::Bytes(8), Part::Each(element)] if has_pieces => {
                 (self.input.array::<8>()?.to_vec(), *element)
             }
             _ => {
@@ -61,26 +69,21 @@ impl<R: BufRead> RdbReader<R> {
             }
         };
         let rest = Rest { key, expires_at, kind, header, element, count: self.input.length()? };
-        let bytes = (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY);
-        self.piece(rest, Size { bytes, elements: self.memory / ELEMENT_MEMORY })
+        self.piece(rest, size)
     }
 
     pub(super) fn later_piece(&mut self, rest: Rest) -> Result<Entry, RdbError> {
-        self.piece(rest, LATER)
+        self.piece(rest, self.later_size())
+    }
+
+    pub(super) fn later_size(&self) -> Size {
+        Size { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
     }
 
     fn piece(&mut self, mut rest: Rest, size: Size) -> Result<Entry, RdbError> {
-        let (start, mut count) = (self.input.offset(), 0_u64);
         self.input.keep(self.longest);
-        while count < rest.count {
-            pass(rest.element, &mut self.input)?;
-            count += 1;
-            if count >= size.elements || self.input.offset() - start >= size.bytes {
-                break;
-            }
-        }
-        rest.count -= count;
-        self.input.prepend(&[&rest.header[..], &[LENGTH_64], &count.to_be_bytes()].concat());
+        let count = pass_piece(&mut self.input, rest.element, &mut rest.count, size)?;
+        self.input.prepend(&[&rest.header[..], &encoded(count)].concat());
         let value = self.kept_value(|reader| read::object(rest.kind, reader));
         if rest.count > 0 && matches!(value, Value::Object(_)) {
             // With the deadline, the next piece could create an expired key again.
@@ -92,4 +95,28 @@ impl<R: BufRead> RdbReader<R> {
         (0..rest.count).try_for_each(|_| pass(rest.element, &mut self.input))?;
         Ok(Entry { key: rest.key, value, expires_at: rest.expires_at })
     }
+}
+
+/// Reads the elements of one piece, and subtracts them from `left`. Returns their number.
+pub(super) fn pass_piece(
+    input: &mut Input<impl BufRead>,
+    element: &[Part],
+    left: &mut u64,
+    size: Size,
+) -> Result<u64, RdbError> {
+    let (start, mut count) = (input.offset(), 0);
+    while count < *left {
+        pass(element, input)?;
+        count += 1;
+        if count >= size.elements || input.offset() - start >= size.bytes {
+            break;
+        }
+    }
+    *left -= count;
+    Ok(count)
+}
+
+/// A count as the file has it.
+pub(super) fn encoded(count: u64) -> Vec<u8> {
+    [&[LENGTH_64][..], &count.to_be_bytes()].concat()
 }

@@ -1,0 +1,136 @@
+//! Reads a stream of any size, in pieces of bounded size.
+//!
+//! ```text
+//!  file     node │ node │ … │ counters │ groups, producers
+//!  pieces   Entry: groups, producers │ More: entries │ … │ More: counters, and the deadline of the key
+//! ```
+//!
+//! Only `RESTORE` keeps all that groups and producers know, and it creates the key. So they must come first, and
+//! the nodes wait in a spool.
+
+use std::io::{BufRead, BufReader, Read, Seek, Write};
+
+use super::extent::{NODE, Part, pass};
+use super::input::Input;
+use super::pieces::{Size, encoded, pass_piece};
+use super::{Entry, RdbError, RdbReader, Unparsed, Value, parse_kept};
+use crate::rdb::stream::{self, Layout};
+use crate::rdb::{Object, Stream, StreamEntries, read};
+
+/// A temporary file.
+pub trait Spool: Read + Write + Seek + Send {}
+
+impl<S: Read + Write + Seek + Send> Spool for S {}
+
+type Spooled = Input<BufReader<Box<dyn Spool>>>;
+
+/// The part of a stream that is not returned yet.
+pub(super) struct SpooledStream {
+    key: Vec<u8>,
+    expires_at: Option<u64>,
+    nodes: Spooled,
+    nodes_left: u64,
+    /// The piece that was read for the id of its first entry.
+    first: Option<StreamEntries>,
+    /// As the file states it.
+    entries_left: u64,
+    /// The last piece.
+    counters: Stream,
+}
+
+impl<R: BufRead> RdbReader<R> {
+    /// Reads a stream whose nodes are followed by the parts `state`. If the nodes have at most `size`, it is whole.
+    pub(super) fn first_stream_piece(
+        &mut self,
+        (key, expires_at): (Vec<u8>, Option<u64>),
+        (kind, layout): (u8, Layout),
+        state: &[Part],
+        size: Size,
+    ) -> Result<Entry, RdbError> {
+        let count = self.input.length()?;
+        let mut left = count;
+        self.input.keep(self.longest);
+        pass_piece(&mut self.input, NODE, &mut left, size)?;
+        if left == 0 {
+            pass(state, &mut self.input)?;
+            self.input.prepend(&encoded(count));
+            let value = self.kept_value(|reader| read::object(kind, reader));
+            return Ok(Entry { key, value, expires_at });
+        }
+        let nodes = self.spool_nodes(left)?;
+        self.input.keep(self.longest);
+        pass(state, &mut self.input)?;
+        let Some(mut nodes) = nodes else {
+            return Ok(Entry { key, value: Value::TooLong, expires_at });
+        };
+        let (mut nodes_left, limits) = (count, (self.longest, self.memory));
+        let parsed = self.next_entries(&mut nodes, &mut nodes_left)?.and_then(|first| {
+            parse_kept(&mut self.input, limits, |it| stream::read_state(it, layout, first))
+        });
+        let (mut counters, entries_left) = match parsed {
+            Ok(parsed) => parsed,
+            Err(why) => return Ok(Entry { key, value: why.into(), expires_at }),
+        };
+        let first = Some(std::mem::take(&mut counters.entries));
+        let (groups, producers) = (std::mem::take(&mut counters.groups), counters.producers.take());
+        let value =
+            Value::Object(Object::Stream(Stream { groups, producers, ..Stream::default() }));
+        let entry = Entry { key: key.clone(), value, expires_at: None };
+        let rest =
+            SpooledStream { key, expires_at, nodes, nodes_left, first, entries_left, counters };
+        self.spooled = Some(Box::new(rest));
+        Ok(entry)
+    }
+
+    /// Writes the kept nodes and the `left` further ones to a spool. `None` if one is too long.
+    fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
+        let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
+        let size = self.later_size();
+        while let Some(nodes) = self.input.kept() {
+            spool.write_all(nodes)?;
+            if left == 0 {
+                spool.rewind()?;
+                return Ok(Some(Input::new(BufReader::new(spool))));
+            }
+            self.input.keep(self.longest);
+            pass_piece(&mut self.input, NODE, &mut left, size)?;
+        }
+        (0..left).try_for_each(|_| pass(NODE, &mut self.input)).map(|()| None)
+    }
+
+    fn next_entries(
+        &self,
+        nodes: &mut Spooled,
+        left: &mut u64,
+    ) -> Result<Result<StreamEntries, Unparsed>, RdbError> {
+        nodes.keep(self.longest);
+        let count = pass_piece(nodes, NODE, left, self.later_size())?;
+        nodes.prepend(&encoded(count));
+        Ok(parse_kept(nodes, (self.longest, self.memory), stream::read_nodes))
+    }
+
+    pub(super) fn later_stream_piece(
+        &mut self,
+        mut rest: Box<SpooledStream>,
+    ) -> Result<Entry, RdbError> {
+        let entries = match rest.first.take() {
+            Some(first) => Ok(first),
+            None if rest.nodes_left > 0 => {
+                self.next_entries(&mut rest.nodes, &mut rest.nodes_left)?
+            }
+            None if rest.entries_left > 0 => Err(Unparsed::Malformed),
+            None => {
+                let value = Value::Object(Object::Stream(rest.counters));
+                return Ok(Entry { key: rest.key, value, expires_at: rest.expires_at });
+            }
+        };
+        let counted = entries.and_then(|entries| {
+            let left = rest.entries_left.checked_sub(entries.len() as u64);
+            rest.entries_left = left.ok_or(Unparsed::Malformed)?;
+            Ok(Object::Stream(Stream { entries, ..Stream::default() }))
+        });
+        let key = rest.key.clone();
+        self.spooled = counted.is_ok().then_some(rest);
+        Ok(Entry { key, value: counted.map_or_else(Value::from, Value::Object), expires_at: None })
+    }
+}
