@@ -114,9 +114,17 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
-    /// Whether the user may run the command with some arguments.
-    pub fn permits_command(&self, spec: &Spec) -> bool {
-        self.all_selectors().any(|selector| selector.allows_some(spec))
+    /// Whether the user may run each request of this command that the `earlier` rules allowed. A
+    /// transaction or a script may use any of those rules. Patterns are compared by their text.
+    pub fn permits_as_before(&self, earlier: &User, spec: &Spec) -> bool {
+        let runs_others = spec.is_script() || spec.full_name == "exec";
+        let is_kept = |old: &Selector| {
+            self.all_selectors().any(|new| match runs_others {
+                true => new.covers(old),
+                false => new.covers_command(old, spec),
+            })
+        };
+        earlier.all_selectors().filter(|old| runs_others || old.allows_some(spec)).all(is_kept)
     }
 
     /// Whether the user may open a key with this command. Unlike [`permits`](User::permits), it does

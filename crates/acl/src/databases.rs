@@ -62,6 +62,14 @@ impl Databases {
         !matches!(self, Databases::Only(allowed) if !allowed.contains(&database.0.into()))
     }
 
+    pub(super) fn include(&self, other: &Databases) -> bool {
+        match (self, other) {
+            (Databases::All, _) => true,
+            (Databases::Only(_), Databases::All) => false,
+            (Databases::Only(own), Databases::Only(other)) => own.is_superset(other),
+        }
+    }
+
     /// The rule. `None` for all databases, so that Redis can read the user, too.
     pub(super) fn describe(&self) -> Option<Vec<u8>> {
         let Databases::Only(allowed) = self else { return None };

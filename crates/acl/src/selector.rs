@@ -1,6 +1,8 @@
 //! A selector: a set of rules on commands, keys and channels. A user has a root selector and may
 //! have more. A request may run if one selector allows all of it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use aryavarth_values::glob::{self, Pattern};
 
 use super::databases::Databases;
@@ -17,6 +19,10 @@ struct CommandBits([u64; WORDS]);
 impl CommandBits {
     fn contains(&self, id: CommandId) -> bool {
         self.0[id.index() / 64] >> (id.index() % 64) & 1 == 1
+    }
+
+    fn includes(&self, other: &CommandBits) -> bool {
+        self.0.iter().zip(other.0).all(|(own, other)| own & other == other)
     }
 
     fn set(&mut self, id: CommandId, permission: Permission) {
@@ -312,6 +318,39 @@ impl Selector {
     /// Whether it allows the command with some first argument.
     pub fn allows_some(&self, spec: &Spec) -> bool {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
+    }
+
+    /// Whether it allows everything that `other` allows.
+    pub fn covers(&self, other: &Selector) -> bool {
+        let channels: BTreeSet<&[u8]> = self.channels.iter().map(Pattern::text).collect();
+        let has_channels =
+            !other.all_channels && other.channels.iter().all(|it| channels.contains(it.text()));
+        self.commands.includes(&other.commands)
+            && other.first_arguments.iter().all(|rule| self.has_first_argument(rule))
+            && (self.all_channels || has_channels)
+            && self.covers_keys(other)
+    }
+
+    /// Whether it allows each use of one command on keys that `other` allows.
+    pub fn covers_command(&self, other: &Selector, spec: &Spec) -> bool {
+        let mut rules = other.first_arguments.iter().filter(|(id, _)| *id == spec.id);
+        (self.allows_command(spec, None) || !other.allows_command(spec, None))
+            && rules.all(|rule| self.has_first_argument(rule))
+            && self.covers_keys(other)
+    }
+
+    fn has_first_argument(&self, rule: &(CommandId, Box<[u8]>)) -> bool {
+        self.commands.contains(rule.0) || self.first_arguments.contains(rule)
+    }
+
+    fn covers_keys(&self, other: &Selector) -> bool {
+        let patterns: BTreeMap<&[u8], Access> =
+            self.patterns.iter().map(|it| (it.pattern.text(), it.access)).collect();
+        let is_kept = |old: &KeyPattern| {
+            patterns.get(old.pattern.text()).is_some_and(|new| new.and(old.access) == *new)
+        };
+        (self.all_keys || !other.all_keys && other.patterns.iter().all(is_kept))
+            && self.databases.include(&other.databases)
     }
 
     /// The [steps](Pattern::steps) to compare a name of this length with all patterns.

@@ -36,6 +36,30 @@ fn run(store: &AclStore, request: &str) -> String {
 }
 
 #[test]
+fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
+    for (change, command, is_kept) in [
+        (">other off +del ~c* &more", "exec", true),
+        ("allkeys allchannels alldbs +@all", "eval_ro", true),
+        ("reset (+get ~a* %R~b* db=0,1)", "get", true),
+        ("-set resetchannels clearselectors", "get", true),
+        ("-get", "get", false),
+        ("resetkeys ~a*", "get", false),
+        ("resetkeys %W~a* %R~b*", "get", false),
+        ("db=0", "get", false),
+        ("-set", "exec", false),
+        ("-select", "exec", false),
+        ("resetchannels", "eval_ro", false),
+        ("clearselectors", "fcall", false),
+    ] {
+        let store = alice("+get +set +select|1 ~a* %R~b* &news db=0,1 (+lpush ~queue)");
+        let earlier = store.get(b"alice").unwrap();
+        set(&store, change).unwrap();
+        let (user, spec) = (store.get(b"alice").unwrap(), registry::resolve(&[command][..]));
+        assert_eq!(user.permits_as_before(&earlier, spec.unwrap()), is_kept, "{change}");
+    }
+}
+
+#[test]
 fn lines_are_those_of_redis() {
     let cases = [
         ("", "off sanitize-payload resetchannels -@all"),

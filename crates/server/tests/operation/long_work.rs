@@ -79,6 +79,32 @@ fn full_threads_delay_no_other_user_and_a_revocation_frees_them() {
 }
 
 #[test]
+fn work_ends_with_each_permission_that_it_may_use() {
+    let (server, mut operator) = start();
+    let read: &[&[&str]] = &[&COSTLY_READ];
+    let transaction: &[&[&str]] = &[&["MULTI"], &["SET", "half", "1"], &COSTLY_READ, &["EXEC"]];
+    let script: &[&[&str]] = &[&ENDLESS_WRITE];
+    for (command, requests, revocation) in [
+        ("json.get", read, "resetkeys ~other"),
+        ("json.get", read, "resetkeys %W~*"),
+        ("json.get", read, "db=1"),
+        ("exec", transaction, "-json.get"),
+        ("exec", transaction, "resetkeys"),
+        ("eval", script, "-set"),
+        ("eval", script, "resetchannels"),
+    ] {
+        run(&mut operator, "ACL SETUSER bob allkeys allchannels alldbs +@all");
+        run(&mut operator, "CONFIG RESETSTAT");
+        let mut client = begin(&server, requests);
+        await_clients(&mut operator, command, 1);
+        run(&mut operator, &format!("ACL SETUSER bob {revocation}"));
+        assert_eq!(client.reply_or_end(), Reply::Closed, "{command} after {revocation}");
+        await_failures(&mut operator, command, 1);
+        assert_eq!(run(&mut operator, "GET half"), Reply::Null);
+    }
+}
+
+#[test]
 fn a_queued_transaction_of_a_killed_client_leaves_nothing_behind() {
     let (server, mut operator) = start();
     let _running: Vec<_> = (0..3).map(|_| begin(&server, &[&COSTLY_READ])).collect();
