@@ -208,11 +208,20 @@ impl ServerContext<'_, '_> {
         let before = self.queue().open_bytes();
         let result = self.run(args, reply);
         let added = self.queue().open_bytes().saturating_sub(before);
-        if added > SMALL_WRITE && (self.turn.runs_script || added > own_copies(args)) {
+        if added > SMALL_WRITE && (self.turn.runs_script || added > self.covered_copies(args)) {
             self.turn.access.memory.restart();
             self.turn.unit.memory().force(added);
         }
         result
+    }
+
+    /// The bytes that a command of a transaction may add to the batch without a further count.
+    fn covered_copies(&self, args: Args<'_>) -> usize {
+        match self.server().config.hot().clients_memory() {
+            Some(_) => own_copies(args),
+            // The transaction has counted its arguments twice.
+            None => 2 * (args.bytes() + args.len() * OVERHEAD),
+        }
     }
 
     /// Whether the reply has the length that it states. If a stored value is malformed, it may not.

@@ -102,7 +102,8 @@ impl Description<'_> {
 
     /// As [`replace`](Description::replace), with the record as it is stored.
     pub(super) fn replace_record(&mut self, record: Effect<'_>) {
-        let fits = (self.charge)(records::repeated_bytes(self.store, self.key, record));
+        // The commands do not exist yet, so they count beside their later copy.
+        let fits = (self.charge)(2 * records::repeated_bytes(self.store, self.key, record));
         self.commands = fits.then(|| records::whole(self.store, self.key, record)).flatten();
     }
 
