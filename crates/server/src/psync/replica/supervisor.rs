@@ -133,6 +133,11 @@ impl Supervisor<'_> {
         if duty == self.duty {
             return;
         }
+        if let Some((source, term)) = &self.duty
+            && self.leadership.term() != Some(*term)
+        {
+            tracing::warn!(%source, "source no longer followed: leadership of shard 1 lost");
+        }
         let (replica, server) = (&self.server.replica, self.server);
         let mut thread = replica.thread.lock();
         replica.stop_locked(&mut thread);
