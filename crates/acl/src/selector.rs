@@ -8,7 +8,7 @@ use aryavarth_values::glob::{self, Pattern};
 use super::databases::Databases;
 use super::error::RuleError;
 use crate::spec::flags::{Categories, KeyFlags};
-use crate::spec::{CommandId, CommandList, Spec, absent};
+use crate::spec::{Channels, CommandId, CommandList, Spec, absent};
 
 const WORDS: usize = CommandId::LIMIT.div_ceil(64);
 
@@ -322,21 +322,27 @@ impl Selector {
 
     /// Whether it allows everything that `other` allows.
     pub fn covers(&self, other: &Selector) -> bool {
-        let channels: BTreeSet<&[u8]> = self.channels.iter().map(Pattern::text).collect();
-        let has_channels =
-            !other.all_channels && other.channels.iter().all(|it| channels.contains(it.text()));
         self.commands.includes(&other.commands)
             && other.first_arguments.iter().all(|rule| self.has_first_argument(rule))
-            && (self.all_channels || has_channels)
+            && self.covers_channels(other)
             && self.covers_keys(other)
     }
 
-    /// Whether it allows each use of one command on keys that `other` allows.
+    /// Whether it allows each use of one command that `other` allows.
     pub fn covers_command(&self, other: &Selector, spec: &Spec) -> bool {
         let mut rules = other.first_arguments.iter().filter(|(id, _)| *id == spec.id);
         (self.allows_command(spec, None) || !other.allows_command(spec, None))
             && rules.all(|rule| self.has_first_argument(rule))
-            && self.covers_keys(other)
+            && match spec.channels {
+                Channels::None => self.covers_keys(other),
+                _ => self.covers_channels(other),
+            }
+    }
+
+    fn covers_channels(&self, other: &Selector) -> bool {
+        let channels: BTreeSet<&[u8]> = self.channels.iter().map(Pattern::text).collect();
+        let is_kept = |old: &Pattern| channels.contains(old.text());
+        self.all_channels || !other.all_channels && other.channels.iter().all(is_kept)
     }
 
     fn has_first_argument(&self, rule: &(CommandId, Box<[u8]>)) -> bool {

@@ -42,6 +42,8 @@ fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
         ("allkeys allchannels alldbs +@all", "eval_ro", true),
         ("reset (+get ~a* %R~b* db=0,1)", "get", true),
         ("-set resetchannels clearselectors", "get", true),
+        ("resetkeys", "publish", true),
+        ("resetchannels", "publish", false),
         ("-get", "get", false),
         ("resetkeys ~a*", "get", false),
         ("resetkeys %W~a* %R~b*", "get", false),
@@ -51,7 +53,7 @@ fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
         ("resetchannels", "eval_ro", false),
         ("clearselectors", "fcall", false),
     ] {
-        let store = alice("+get +set +select|1 ~a* %R~b* &news db=0,1 (+lpush ~queue)");
+        let store = alice("+get +set +publish +select|1 ~a* %R~b* &news db=0,1 (+lpush ~queue)");
         let earlier = store.get(b"alice").unwrap();
         set(&store, change).unwrap();
         let (user, spec) = (store.get(b"alice").unwrap(), registry::resolve(&[command][..]));
