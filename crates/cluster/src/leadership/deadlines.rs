@@ -118,7 +118,11 @@ impl Deadlines {
         let now = self.store.now().0;
         // Read first: a deadline is reported as near before it stops counting as far.
         known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
-        self.reports.near_until.store(now + HORIZON, Ordering::Relaxed);
+        // A single shard always writes marks, and a far deadline costs its writer no lock.
+        let map = self.shards.slots().map();
+        let has_several = map.is_some_and(|map| map.width(ShardId(1)) < map.most().get());
+        let near_until = if has_several { now + HORIZON } else { 0 };
+        self.reports.near_until.store(near_until, Ordering::Relaxed);
         let second = now / SECOND;
         for seconds in &mut known.seconds {
             while seconds.first().is_some_and(|first| first + SECONDS_KEPT < second) {
