@@ -187,6 +187,7 @@ impl ServerContext<'_, '_> {
         let memory = self.turn.unit.memory.taken();
         let database = self.session.database();
         let depends = self.call.depends;
+        let catalog = self.turn.unit.catalog().as_deref().map(Arc::as_ptr);
         // The commands must not replace earlier writes of the batch: that could not be undone.
         self.call.first_own = savepoint.operations;
         let (mut result, held) = events::hold(|| work(self, reply));
@@ -197,7 +198,8 @@ impl ServerContext<'_, '_> {
             result = Err(Needs::Records.into());
         } else if self.loses(reply)
             && result.is_ok()
-            && self.queue().gathered().0 > savepoint.operations
+            && (self.queue().gathered().0 > savepoint.operations
+                || self.turn.unit.catalog().as_deref().map(Arc::as_ptr) != catalog)
         {
             result = Err(LONG_REPLY_OF_WRITE);
         }

@@ -201,6 +201,16 @@ fn a_write_whose_reply_is_cut_is_undone() {
 }
 
 #[test]
+fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
+    let output = ("client-output-buffer-limit", "normal 100kb 0 0");
+    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let mut client = host.client();
+    client.run(&[words("SET s").arg(vec![b'x'; 200 << 10]), words("FT.CREATE i SCHEMA t TEXT")]);
+    let got = replies(&mut client, "MULTI;FT.DROPINDEX i;GET s;EXEC;FT._LIST");
+    assert!(matches!(&got[..], [.., Value::Error(_), Value::Array(names)] if names.len() == 1));
+}
+
+#[test]
 fn a_waiting_client_leaves_an_element_that_it_cannot_receive() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
     let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
