@@ -42,12 +42,10 @@ const DISCARDED: CommandError =
 /// Maximum number of keys that `WATCH` passes before other connections are served.
 const WATCHED_AT_ONCE: usize = 8192;
 
-/// Number of commands up to which a transaction reads no clock: each moves it if it takes long.
-const UNTIMED_COMMANDS: usize = 4;
+/// Number of commands up to which a transaction reads no clock, unless one may take long.
+const UNTIMED_COMMANDS: usize = 256;
 /// The categories of commands that may read many elements.
-const COLLECTIONS: [Categories; 8] = [
-    Categories::BITMAP,
-    Categories::HYPERLOGLOG,
+const COLLECTIONS: [Categories; 6] = [
     Categories::HASH,
     Categories::LIST,
     Categories::SET,
@@ -195,10 +193,9 @@ fn can_run_again(spec: &Spec) -> bool {
     spec.is_script() || spec.special == Special::Select || !has_other_effects
 }
 
-/// Whether a transaction may take long, and cannot leave its worker once it has begun.
-fn may_take_long_once(transaction: &Transaction) -> bool {
-    let may_take_long = |(spec, args): (&Spec, Args<'_>)| match spec.full_name {
-        "keys" | "scan" | "lcs" | "sort" | "sort_ro" | "copy" | "dump" | "restore" => true,
+fn may_take_long((spec, args): (&Spec, Args<'_>)) -> bool {
+    match spec.full_name {
+        "keys" | "scan" | "lcs" | "sort" | "sort_ro" => true,
         "publish" => args[1].len() > SHORT_CHANNEL,
         "pubsub|channels" | "pubsub|shardchannels" => args.len() > 2,
         name if name.starts_with("function|") => true,
@@ -207,11 +204,13 @@ fn may_take_long_once(transaction: &Transaction) -> bool {
             let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
             is_of_collection && !spec.flags.contains(Flags::FAST)
         }
-    };
-    let with_keys =
-        || transaction.commands().filter(|(spec, _)| !spec.key_specs.is_empty()).count();
+    }
+}
+
+/// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
+fn may_take_long_once(transaction: &Transaction) -> bool {
     !transaction.commands().all(|(spec, _)| can_run_again(spec))
-        && (transaction.commands().any(may_take_long) || with_keys() > UNTIMED_COMMANDS)
+        && transaction.commands().any(may_take_long)
 }
 
 /// The class of a transaction's job.
@@ -291,7 +290,8 @@ fn run_each(
     }
     let is_timed = transaction.has_script()
         || cx.turn.access.thread == Thread::WorkerInMovableUnit
-            && transaction.commands().len() > UNTIMED_COMMANDS;
+            && (transaction.commands().len() > UNTIMED_COMMANDS
+                || transaction.commands().any(may_take_long));
     let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
     // Changes of the server cannot be undone, so a kill must not come between them.
     if transaction.has(Flags::ADMIN) {

@@ -120,14 +120,12 @@ fn the_commands_of_a_transaction_add_up_to_long_work() {
     let (mut test, disk) = start_on_test_disk();
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
     writer.push(5000);
-    for lines in [&["LPOS list x"; 4][..], &["CLIENT SETNAME a", "GET a"].repeat(5)] {
-        reader.call("MULTI");
-        lines.iter().for_each(|line| _ = reader.call(line));
-        let held = disk.hold_job(1, || reader.send("EXEC"));
-        assert_eq!(writer.call("GET key"), Reply::Null);
-        drop(held);
-        assert!(matches!(reader.reply(), Reply::Array(all) if all.len() == lines.len()));
-    }
+    reader.call("MULTI");
+    (0..4).for_each(|_| _ = reader.call("LPOS list x"));
+    let held = disk.hold_job(1, || reader.send("EXEC"));
+    assert_eq!(writer.call("GET key"), Reply::Null);
+    drop(held);
+    assert_eq!(reader.reply(), Reply::Array(vec![Reply::Null; 4]));
     test.stop();
 }
 
