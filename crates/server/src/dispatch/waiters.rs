@@ -257,9 +257,7 @@ impl Turn<'_> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
-        let (protocol, sender) = (cx.session.protocol(), cx.session.sender());
-        let most = server.data.longest_reply(sender);
-        let mut reply = server.data.reply(&mut bytes, protocol, sender).up_to(most);
+        let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
         let mut result = match refusal {
             Some(error) => Err(error),
             None => cx.call(args, &mut reply),

@@ -160,7 +160,7 @@ impl Connections {
             self.handle.wake_on_completion();
         }
         let limits = connection.output_limit(self.server.config.hot());
-        // A close must not drop the reply of a committed write. Each reply was limited before its commit.
+        // A close must not drop the reply of a committed write. It is limited, if at all, before the commit.
         let overflows = limits.hard > 0 && connection.output.backlog() as u64 > limits.hard
             || connection.session.has_overflowed() && pending == 0;
         if overflows && !connection.ended {

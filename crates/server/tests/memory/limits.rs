@@ -211,7 +211,7 @@ fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
 }
 
 #[test]
-fn a_waiting_client_leaves_an_element_that_it_cannot_receive() {
+fn a_waiting_client_gets_its_element_beyond_the_hard_limit() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
     let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
     let [mut waiting, mut writer] = [(); 2].map(|()| host.client());
@@ -221,8 +221,8 @@ fn a_waiting_client_leaves_an_element_that_it_cannot_receive() {
         String::from_utf8_lossy(info[0].bytes().unwrap()).contains("blocked_clients:1")
     });
     writer.run(&[words("RPUSH l").arg(vec![b'x'; 20 << 20])]);
-    assert!(matches!(waiting.connection.receive(), Ok(Value::Error(_))));
-    assert_eq!(replies(&mut writer, "LLEN l"), [Value::Integer(1)]);
+    assert!(matches!(waiting.connection.receive(), Ok(Value::Array(_))));
+    assert_eq!(replies(&mut writer, "LLEN l"), [Value::Integer(0)]);
 }
 
 #[test]

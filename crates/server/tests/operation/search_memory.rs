@@ -117,7 +117,8 @@ fn each_key_that_is_too_large_is_counted_and_logged_once() {
         let Reply::Array(info) = client.call(&[b"FT.INFO", b"i"]) else { panic!() };
         let place = info.iter().position(|it| format!("{it:?}").contains("hash_indexing_failures"));
         assert_eq!(info[place.unwrap() + 1], Reply::Integer(count));
-        assert!(format!("{:?}", info.last()).contains(key), "{:?}", info.last());
+        let Some(Reply::Array(errors)) = info.last() else { panic!() };
+        assert_eq!(errors.last(), Some(&Reply::Bulk(key.into())));
         let log = server.log().text();
         let lines = log.lines().filter(|it| it.contains("key not indexed") && it.contains(key));
         assert_eq!(lines.count(), 1, "{log}");
