@@ -33,6 +33,8 @@ use crate::remote::Effect;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which the new server must report an error. It tries again each second.
 const FAILED_AFTER: Duration = Duration::from_secs(3);
+/// The same for an election at the target, after which it loads the snapshot again by itself.
+const ELECTED_WITHIN: Duration = Duration::from_secs(60);
 
 pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Result<()> {
     let Location::Server(endpoint) = context.location() else {
@@ -106,11 +108,10 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
     let mut failing_since = None;
     loop {
         let now = clock.monotonic();
-        let mut has_failed =
-            || now.saturating_sub(*failing_since.get_or_insert(now)) >= FAILED_AFTER;
+        let mut failing_for = || now.saturating_sub(*failing_since.get_or_insert(now));
         let Some(info) = target.replication()? else {
             // The nodes of a cluster learn of `REPLICAOF` one after the other.
-            if target.mode.is_none() || has_failed() {
+            if target.mode.is_none() || failing_for() >= FAILED_AFTER {
                 return Err(target.follows_nothing());
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -122,11 +123,20 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
         if let Some(read) = info.number("master_sync_read_bytes") {
             progress.update(read, info.number("master_sync_total_bytes").filter(|it| *it > 0));
             failing_since = None;
-        } else if has_failed() && info.get("aryavarth_source_error").is_some() {
+        } else if is_final(info.get("aryavarth_source_error"), failing_for()) {
             return Err(target.has_no_link(&info));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Whether to give up on a target that has loaded nothing for this long, and reports this error.
+fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
+    let patience = |error: &str| match error.starts_with("TRYAGAIN") {
+        true => ELECTED_WITHIN,
+        false => FAILED_AFTER,
+    };
+    error.is_some_and(|error| failing_for >= patience(error))
 }
 
 /// Returns when the target has all that the source had a moment ago, with the bytes written since.
@@ -145,5 +155,19 @@ fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
         most = lag.max(most);
         progress.update(most - lag, Some(most));
         wanted = newest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_outlasts_an_election_at_its_target_but_not_a_refusal() {
+        let election = Some("TRYAGAIN Leadership of a shard changed; some of its keys may remain");
+        assert!(!is_final(election, FAILED_AFTER));
+        assert!(is_final(election, ELECTED_WITHIN));
+        assert!(is_final(Some("WRONGPASS invalid username-password pair"), FAILED_AFTER));
+        assert!(!is_final(None, ELECTED_WITHIN));
     }
 }
