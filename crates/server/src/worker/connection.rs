@@ -23,6 +23,8 @@ pub(super) const READ: usize = 64 << 10;
 /// Bytes read at once before a client has logged in. An incomplete request stays in memory until the rest
 /// arrives.
 const UNKNOWN_READ: usize = 4 << 10;
+/// How long a client whose reply was cut may read none of its earlier replies.
+const LAST_REPLIES: Duration = Duration::from_secs(2);
 /// Bytes sent at once, about a millisecond's worth: a client that reads fast takes all of a long reply.
 const SENT_AT_ONCE: usize = 4 << 20;
 /// Bytes of unsent output below which more of a snapshot is appended.
@@ -333,7 +335,8 @@ impl Connection {
         if over_for.is_some_and(|time| time >= limit.soft_time()) {
             return Some("soft limit");
         }
-        stalled_for.is_some_and(|time| time >= limit.stall_time()).then_some("nothing is taken")
+        let most = if self.session.has_overflowed() { LAST_REPLIES } else { limit.stall_time() };
+        stalled_for.is_some_and(|time| time >= most).then_some("nothing is taken")
     }
 
     /// How long the client has read nothing while its requests wait for that. Replies that wait for
@@ -343,6 +346,7 @@ impl Connection {
         let same = self.stalled.filter(|stall| stall.sent == sent);
         let is_awaited = self.blocked_on == BlockedOn::Output
             || self.session.has_transfer()
+            || self.session.has_overflowed()
             || self.has_tunnel_ended();
         let waits = is_awaited && !self.writable;
         self.stalled = waits.then(|| same.unwrap_or(Stall { since: now, sent }));
