@@ -132,11 +132,11 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
 
 /// Whether to give up on a target that has loaded nothing for this long, and reports this error.
 fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
-    let patience = |error: &str| match error.starts_with("TRYAGAIN") {
+    let timeout = |error: &str| match error.starts_with("TRYAGAIN") {
         true => ELECTED_WITHIN,
         false => FAILED_AFTER,
     };
-    error.is_some_and(|error| failing_for >= patience(error))
+    error.is_some_and(|error| failing_for >= timeout(error))
 }
 
 /// Returns when the target has all that the source had a moment ago, with the bytes written since.
