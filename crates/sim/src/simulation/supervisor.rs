@@ -203,7 +203,9 @@ impl Supervisor {
         let text = why.to_string();
         let was_lost = text.contains("was removed from the cluster");
         if cluster.takes_for_lost() && was_lost {
-            match text.contains("empty the directory") && is_spared(cluster, id) {
+            let may_join = text.contains("empty the directory")
+                || text.contains("with a new directory") && awaits_a_node(cluster);
+            match may_join && is_spared(cluster, id) {
                 true => self.wipe_and_join(cluster, id).await,
                 // What it has may be needed, as another disk is corrupt, which the cluster may not know.
                 false => self.start_soon(cluster, id),
@@ -256,6 +258,15 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// Whether only a further node can give the shards the copies that they lack.
+fn awaits_a_node(cluster: &Cluster) -> bool {
+    let lacks_nodes = |topology: &Topology| {
+        topology.nodes_in(NodeState::Active).len() < usize::from(cluster.factor.get())
+            && topology.groups().all(|(_, group)| group.running.is_none())
+    };
+    cluster.corrupt.is_empty() && cluster.directory.newest().is_some_and(|it| lacks_nodes(&it))
 }
 
 /// Whether the data of a stopped machine is no longer needed.
