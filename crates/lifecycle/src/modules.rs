@@ -25,5 +25,9 @@ pub fn redis_settings() -> String {
 }
 
 pub fn our_setting() -> Option<String> {
-    (!files().is_empty()).then(|| "replicas-have-modules yes".to_owned())
+    are_any().then(|| "replicas-have-modules yes".to_owned())
+}
+
+pub fn are_any() -> bool {
+    !files().is_empty()
 }

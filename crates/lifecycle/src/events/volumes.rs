@@ -22,7 +22,9 @@ pub fn start_on_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
 /// The volume also has an older `dump.rdb`.
 pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
-    let preamble = if lines.len().is_multiple_of(2) { "yes" } else { "no" };
+    // Without the preamble, Redis crashes on a module type that cannot be rewritten as commands.
+    let has_preamble = lines.len().is_multiple_of(2) || crate::modules::are_any();
+    let preamble = if has_preamble { "yes" } else { "no" };
     call(peer.port, &format!("CONFIG SET aof-use-rdb-preamble {preamble} appendonly yes"))?;
     eventually("the first append-only file", || {
         Ok(info(peer.port, "aof_rewrite_scheduled")? == "0"
