@@ -222,17 +222,18 @@ impl Evictor {
 
     /// Removes some elements of evicted large collections.
     fn remove_elements(&mut self, data: &Data) -> Vec<BatchId> {
-        let mut batches = Vec::new();
-        for index in (0..self.collections.len()).rev() {
-            if batches.len() == BATCHES || data.shutdown.is_requested() {
-                break;
-            }
-            match sweep::remove_some(data, self.collections[index]).map(|it| Some(it?.batch)) {
-                Ok(Some(batch)) => batches.push(batch),
-                // An error is left to the sweep that looks for such elements.
-                _ => _ = self.collections.swap_remove(index),
-            }
+        let (mut batches, mut unfinished) = (Vec::new(), Vec::new());
+        self.collections.sort_by_cached_key(|id| sweep::queue_of(data, *id));
+        while !self.collections.is_empty()
+            && batches.len() < BATCHES
+            && !data.shutdown.is_requested()
+        {
+            // An error is left to the sweep that looks for such elements.
+            let removal = sweep::deleted::remove_some(data, &mut self.collections);
+            batches.extend(removal.batch.map(|it| it.batch));
+            unfinished.extend(removal.unfinished);
         }
+        self.collections.append(&mut unfinished);
         batches
     }
 

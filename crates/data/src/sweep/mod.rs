@@ -8,15 +8,21 @@
 //! So deleting, replacing or expiring a collection takes the same time for any number of elements. A
 //! sweep may stop at any moment: the next one continues.
 //!
+//! A live collection costs one search and the read of its root, without a lock. The next sweep begins
+//! early if the records have grown by half. So the garbage is bounded at any rate of deletions that
+//! the removals can match, and each new record pays for a few visits.
+//!
 //! In a cluster, the leader of a shard removes the elements of its collections. The removals are in
 //! the log of the shard, so all replicas remain the same.
 //!
 //! A sweep also removes the expired fields of the large hashes that it finds, and
 //! the pending entries of removed groups of large streams.
 
+pub(crate) mod deleted;
 pub(crate) mod expired_fields;
 pub(crate) mod removed_groups;
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -24,11 +30,12 @@ use std::time::Duration;
 
 use aryavarth::Entry;
 use aryavarth_cluster::clock;
-use aryavarth_values::elements::{CollectionId, Part, read_owner};
-use aryavarth_values::types::is_root;
-use aryavarth_write_path::{State, planted};
+use aryavarth_values::elements::{CollectionId, Part};
+use aryavarth_values::types::ValueType;
+use aryavarth_write_path::{QueueId, State};
 use parking_lot::MutexGuard;
 
+use self::deleted::{COLLECTIONS_AT_ONCE, Root};
 use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
@@ -50,14 +57,15 @@ pub const AT_ONCE: usize = 512;
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let data = Arc::downgrade(data);
     std::thread::Builder::new().name("aryavarth-elements".to_owned()).spawn(move || {
-        let (mut due, mut version) = (Duration::ZERO, None);
+        let (mut due, mut version, mut kept) = (Duration::ZERO, None, 0);
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
         {
             // Writes are refused until the elements of deleted collections have left a full index.
             let is_refusing = data.exceeds_limit() && data.is_index_full();
             let is_urgent = is_refusing && version != Some(data.last_version());
-            if clock::monotonic() < due && !is_urgent {
+            let records = data.databases.elements().len();
+            if clock::monotonic() < due && !is_urgent && records <= kept + kept / 2 {
                 continue;
             }
             version = Some(data.last_version());
@@ -69,6 +77,8 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 waited += clock::monotonic().saturating_sub(proposed);
                 batches += 1;
             }
+            // Records that were added meanwhile count as growth: the sweep may have missed them.
+            kept = records.saturating_sub(sweep.removed);
             sweep.end();
             let now = clock::monotonic();
             due = now + pause_after(now.saturating_sub(began + waited), batches);
@@ -101,58 +111,125 @@ pub async fn run_simulated(data: Weak<Data>) {
 
 /// A pass over all large collections.
 struct Sweep {
-    /// The key from which the sweep continues.
-    from: Bound<Vec<u8>>,
+    /// The key from which the sweep continues. `None` after the last collection.
+    from: Option<Bound<Vec<u8>>>,
+    /// The last visited collection, if it is a hash. The next search shows whether it has deadlines.
+    hash: Option<CollectionId>,
+    /// Collections without a root, until their queue has enough for a batch.
+    rootless: BTreeMap<QueueId, Vec<CollectionId>>,
+    /// Those that are removed next.
+    due: Vec<CollectionId>,
+    unfinished: Option<Unfinished>,
+    /// Number of removed records of deleted collections.
+    removed: u64,
     /// The first failure, because of which some elements remain.
     failure: Option<CommandError>,
+}
+
+/// A collection that may need another batch.
+#[derive(Clone, Copy)]
+enum Unfinished {
+    Deleted(CollectionId),
+    Hash(CollectionId),
+    Stream(CollectionId),
 }
 
 impl Sweep {
     fn begin(data: &Data) -> Sweep {
         clear_summaries_of_followed_shards(data);
-        Sweep { from: Bound::Unbounded, failure: None }
+        Sweep {
+            from: Some(Bound::Unbounded),
+            hash: None,
+            rootless: BTreeMap::new(),
+            due: Vec::new(),
+            unfinished: None,
+            removed: 0,
+            failure: None,
+        }
     }
 
     /// Removes some elements that no command sees. The caller must wait until the batch has
     /// completed. `None` at the end of the sweep.
     fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
         while !data.shutdown.is_requested() {
-            let first = data.databases.elements().first_in((self.from.clone(), Bound::Unbounded));
-            let key = match first {
-                Ok(Some(Entry { key, .. })) => key,
-                Ok(None) => return None,
-                Err(error) => {
-                    self.note(Err(error.into()));
-                    return None;
+            let outcome = match self.unfinished {
+                Some(Unfinished::Hash(id)) => expired_fields::remove_some(data, id),
+                Some(Unfinished::Stream(id)) => removed_groups::remove_some(data, id),
+                Some(Unfinished::Deleted(id)) => {
+                    self.due.push(id);
+                    Ok(self.remove_due(data))
+                }
+                None if !self.due.is_empty() => Ok(self.remove_due(data)),
+                None => {
+                    if let Some(from) = self.from.take() {
+                        let visited = self.visit(data, from);
+                        self.note(visited);
+                    } else {
+                        self.due = self.rootless.pop_first()?.1;
+                    }
+                    continue;
                 }
             };
-            let Some(id) = CollectionId::of_element(&key) else {
-                self.from = Bound::Excluded(key);
-                continue;
-            };
-            match remove_some(data, id) {
-                Ok(Some(batch)) => {
-                    self.from = Bound::Included(key);
-                    return Some(batch);
-                }
-                Ok(None) => {}
-                // The sweep continues with the next collection.
+            match outcome {
+                Ok(Some(batch)) => return Some(batch),
+                Ok(None) => self.unfinished = None,
                 Err(error) => self.note(Err(error)),
             }
-            self.from = Bound::Included(id.end_of_all());
         }
         None
+    }
+
+    fn remove_due(&mut self, data: &Data) -> Option<Bookkeeping> {
+        let removal = deleted::remove_some(data, &mut self.due);
+        self.note(removal.failure.map_or(Ok(()), Err));
+        self.unfinished = removal.unfinished.map(Unfinished::Deleted);
+        self.removed += removal.records as u64;
+        removal.batch
+    }
+
+    /// Finds the next collection, and notes the work that it may need.
+    fn visit(&mut self, data: &Data, from: Bound<Vec<u8>>) -> Result<(), CommandError> {
+        let first = data.databases.elements().first_in((from, Bound::Unbounded))?;
+        let Some(Entry { key, value, .. }) = first else { return Ok(()) };
+        let Some(id) = CollectionId::of_element(&key).filter(|id| key < id.end_of_all()) else {
+            self.from = Some(Bound::Excluded(key));
+            return Ok(());
+        };
+        self.from = Some(Bound::Included(id.end_of_all()));
+        if self.hash.take() == Some(id) {
+            self.unfinished = Some(Unfinished::Hash(id));
+            return Ok(());
+        }
+        let queue_id = queue_of(data, id);
+        if is_followed(data, queue_id) {
+            let last_of_slot = CollectionId::from_bits(id.to_bits() | u128::from(u64::MAX));
+            self.from = Some(Bound::Included(last_of_slot.end_of_all()));
+            return Ok(());
+        }
+        let owner = if key == id.key(Part::Owner, &[]) { value.as_slice() } else { &[] };
+        match Root::read(data, id, owner)? {
+            Root::Missing => {
+                let rootless = self.rootless.entry(queue_id).or_default();
+                rootless.push(id);
+                if rootless.len() == COLLECTIONS_AT_ONCE {
+                    self.due.append(rootless);
+                }
+            }
+            Root::Of(ValueType::Hash) => {
+                self.hash = Some(id);
+                self.from = Some(Bound::Included(id.key(Part::Deadlines, &[])));
+            }
+            Root::Of(ValueType::Stream) => self.unfinished = Some(Unfinished::Stream(id)),
+            Root::Of(_) | Root::Unknown => {}
+        }
+        Ok(())
     }
 
     /// Records the first failure. The sweep then continues with the next collection.
     fn note(&mut self, outcome: Result<(), CommandError>) {
         let Err(error) = outcome else { return };
         self.failure.get_or_insert(error);
-        if let Bound::Included(key) = &self.from
-            && let Some(id) = CollectionId::of_element(key)
-        {
-            self.from = Bound::Included(id.end_of_all());
-        }
+        self.unfinished = None;
     }
 
     fn end(self) {
@@ -164,9 +241,8 @@ impl Sweep {
 
 /// Frees the cached summaries of collections whose shards this node does not lead.
 fn clear_summaries_of_followed_shards(data: &Data) {
-    let Some(cluster) = &data.cluster else { return };
     for queue_id in data.write_queues.in_use() {
-        if cluster.shards.of(queue_id.shard()).lease().is_none() {
+        if is_followed(data, queue_id) {
             data.write_queues.of(queue_id).lock().clear_summaries();
         }
     }
@@ -175,7 +251,7 @@ fn clear_summaries_of_followed_shards(data: &Data) {
 /// Locks the queue of a collection for a removal. `None` if another writer may use it, or another
 /// node leads the shard. A later sweep then continues.
 pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
-    let queue_id = data.write_queues.queue_of(&id.key(Part::Owner, &[]));
+    let queue_id = queue_of(data, id);
     let mut state = data.write_queues.of(queue_id).lock();
     let is_free = !state.locks().cover_collection(id) && data.leads(&mut state);
     is_free.then_some(state)
@@ -183,70 +259,16 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
 
 /// Maximum number of elements that the next batch removes: fewer under backpressure.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
-    let queue_id = data.write_queues.queue_of(&id.key(Part::Owner, &[]));
+    let queue_id = queue_of(data, id);
     data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE)
 }
 
-/// Removes some elements of a deleted collection. Of another one, removes some expired fields or
-/// pending entries of removed groups.
-pub(crate) fn remove_some(
-    data: &Data,
-    id: CollectionId,
-) -> Result<Option<Bookkeeping>, CommandError> {
-    let Some(mut state) = lock(data, id) else { return Ok(None) };
-    if planted::elements_are_not_removed() {
-        return Ok(None);
-    }
-    let is_gone = is_deleted(data, &mut state, id)?;
-    drop(state);
-    if !is_gone {
-        return match expired_fields::remove_some(data, id)? {
-            Some(batch) => Ok(Some(batch)),
-            None => removed_groups::remove_some(data, id),
-        };
-    }
-    let limit = batch_limit(data, id);
-    // Read without the lock, as the records may not be in memory.
-    let all = data.databases.elements().range(id.key(Part::Owner, &[])..id.end_of_all()).keys();
-    let keys = all.take(limit).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
-    let Some(mut state) = lock(data, id).filter(|_| !keys.is_empty()) else { return Ok(None) };
-    // A backup that is being restored may have brought the root back.
-    if !is_deleted(data, &mut state, id)? {
-        return Ok(None);
-    }
-    if state.has_much_gathered() {
-        state.propose_gathered();
-    }
-    Ok(Some(Bookkeeping::stage(data, state, |state| {
-        keys.iter().for_each(|key| state.stage_element(key, None));
-        // The cached length is now wrong. A backup that is being restored may add such elements again.
-        state.drop_summary(id);
-    })))
+pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
+    data.write_queues.queue_of(&id.key(Part::Owner, &[]))
 }
 
-/// Whether a collection is deleted. An uncommitted removal does not count, because it may fail. An
-/// expired root counts only once its record is removed. A root that this release cannot read keeps
-/// the elements: a later release may have written it.
-fn is_deleted(data: &Data, state: &mut State, id: CollectionId) -> Result<bool, CommandError> {
-    let (owner, term) = (id.key(Part::Owner, &[]), state.term());
-    if state.find_element(&owner).is_some() {
-        return Ok(false);
-    }
-    // Another leader may have moved the root between the two reads.
-    let is_same_leader = |state: &mut State| data.leads(state) && state.term() == term;
-    let owner = data.databases.elements().reader().read(&owner, |entry| entry.value.to_vec())?;
-    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else {
-        return Ok(is_same_leader(state));
-    };
-    let Some(of_key) = data.databases.numbered(keyspace) else { return Ok(false) };
-    if state.find(keyspace, key).is_some() {
-        return Ok(false);
-    }
-    let reader = of_key.reader();
-    let may_own = reader.read_expired(key, |entry| {
-        is_root(entry.tag) && CollectionId::of_root(entry.value).is_none_or(|it| it == id)
-    })?;
-    Ok(may_own != Some(true) && is_same_leader(state))
+fn is_followed(data: &Data, queue_id: QueueId) -> bool {
+    data.cluster.as_ref().is_some_and(|it| it.shards.of(queue_id.shard()).lease().is_none())
 }
 
 #[cfg(test)]
@@ -254,7 +276,7 @@ mod tests {
     use super::*;
     use crate::testing::{RefusingLog, data_with_log};
     use crate::write_lock::WriteLock;
-    use aryavarth_write_path::{Locked, QueueId, QueueIds};
+    use aryavarth_write_path::{Locked, QueueIds};
 
     #[test]
     fn a_sweep_that_removes_elements_is_soon_followed_by_another() {
@@ -276,6 +298,51 @@ mod tests {
         assert!(sweep.remove_next(&data).is_some());
         assert_eq!(elements.len(), 0);
         assert!(sweep.remove_next(&data).is_none());
+    }
+
+    /// Adds a hash with so many records besides its owner. Its key is its number.
+    fn add_hash(data: &Data, number: u64, records: usize) -> CollectionId {
+        let (key, elements) = (number.to_be_bytes(), data.databases.elements());
+        let id = CollectionId::new(aryavarth_topology::Slot::of(&key), number);
+        let tag = aryavarth::SetOptions::new().tag(ValueType::Hash.root_tag());
+        data.store.set_with(key, id.root(), tag).unwrap();
+        let owner = aryavarth_values::elements::owner(data.store.number(), &key);
+        elements.set(id.key(Part::Owner, &[]), owner).unwrap();
+        (0..records)
+            .for_each(|it| elements.set(id.key(Part::Names, &it.to_be_bytes()), "").unwrap());
+        id
+    }
+
+    #[test]
+    fn a_batch_removes_many_small_collections_or_a_part_of_a_large_one() {
+        for (collections, records, batches) in [(300, 2, 3), (2, AT_ONCE - 1, 2), (2, AT_ONCE, 3)] {
+            let (data, _) = data_with_log(RefusingLog::new);
+            let ids: Vec<_> = (0..2 * collections).map(|it| add_hash(&data, it, records)).collect();
+            (0..collections).for_each(|it| assert!(data.store.remove(it.to_be_bytes()).unwrap()));
+            let mut sweep = Sweep::begin(&data);
+            assert_eq!(std::iter::from_fn(|| sweep.remove_next(&data)).count(), batches);
+            assert_eq!(sweep.removed, data.databases.elements().len());
+            for (number, id) in (0..).zip(ids) {
+                let left =
+                    data.databases.elements().range(id.key(Part::Owner, &[])..id.end_of_all());
+                assert_eq!(left.count(), if number < collections { 0 } else { records + 1 });
+            }
+        }
+    }
+
+    #[test]
+    fn a_live_hash_costs_one_search_unless_it_has_deadlines() {
+        let (data, _) = data_with_log(RefusingLog::new);
+        let ids: Vec<_> = (0..10).map(|number| add_hash(&data, number, 3)).collect();
+        data.databases.elements().set(ids[4].key(Part::Deadlines, b"field"), "").unwrap();
+        let (mut sweep, mut searches, mut found) = (Sweep::begin(&data), 0, Vec::new());
+        while let Some(from) = sweep.from.take() {
+            sweep.visit(&data, from).unwrap();
+            found.extend(sweep.unfinished.take());
+            searches += 1;
+        }
+        assert!(matches!(found[..], [Unfinished::Hash(id)] if id == ids[4]));
+        assert_eq!(searches, ids.len() + 2);
     }
 
     #[test]
