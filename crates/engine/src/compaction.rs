@@ -13,7 +13,7 @@
 //! content and sequence. After it, only the new one exists, and it is synced. Records of
 //! ordered keyspaces are copied last, in the order of their keys (see `deferred`). `gather` also
 //! brings them together across segments. Values may be compressed on the way (see `compressor` and
-//! `shrink`).
+//! `shrink`). Writers that outrun compaction are slowed (see `backpressure`).
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
@@ -31,6 +31,7 @@
 //! - A segment is not rewritten while a replicated log may read entries in it, or while it has the
 //!   newest state of one. From other segments, only the effects of applied entries are kept.
 
+pub mod backpressure;
 mod choose;
 mod compressor;
 mod deferred;
@@ -128,6 +129,8 @@ pub struct Compactor {
     pub saves_space: AtomicBool,
     /// Bytes copied in order to gather records, since the store was opened.
     pub gathered: AtomicU64,
+    /// Bytes that were appended before the garbage was last measured.
+    pub measured_at: AtomicU64,
 }
 
 impl Compactor {

@@ -287,7 +287,7 @@ impl Options {
 
     /// Bytes per second that background compaction may read and write in total. Default: 128 MiB;
     /// minimum: 64 KiB; `u64::MAX` for no limit. The limit is ignored while more than half of the
-    /// log is stale, because the disk would fill up.
+    /// log is stale, and before writers are [slowed](crate::KvStore::slows_writers).
     pub fn compaction_budget(mut self, bytes_a_second: u64) -> Options {
         self.compaction_budget = bytes_a_second;
         self

@@ -10,9 +10,13 @@ use crate::store::signals::Signals;
 
 /// Bytes of work between two checks of the clock.
 const CHECKED_EACH: u64 = 256 << 10;
+/// The credit of writers for a byte of work that frees little or nothing, such as a checkpoint.
+const LEAST_CREDIT_RATE: f64 = 1.0 / 16.0;
+/// How often a pause checks whether it must end.
+const NAP: Duration = Duration::from_millis(20);
 
 /// Limits background work to a number of bytes per second, and to less while other threads need the
-/// CPU.
+/// CPU. Neither limit applies while compaction is [urgent](crate::compaction::backpressure).
 pub struct Throttle<'a> {
     segments: &'a Segments,
     signals: &'a Signals,
@@ -24,6 +28,8 @@ pub struct Throttle<'a> {
     /// The factor applied to the delays of `cpu`. 0 disables them.
     yielding: f64,
     cpu: CpuThrottle,
+    /// Bytes that writers may append for a byte of work.
+    credit_rate: f64,
 }
 
 impl<'a> Throttle<'a> {
@@ -46,6 +52,7 @@ impl<'a> Throttle<'a> {
             unchecked: 0,
             yielding: 0.0,
             cpu,
+            credit_rate: LEAST_CREDIT_RATE,
         }
     }
 
@@ -53,6 +60,17 @@ impl<'a> Throttle<'a> {
     /// yields fully to other threads.
     pub fn yielding(self, yielding: f64) -> Throttle<'a> {
         Throttle { yielding, ..self }
+    }
+
+    /// Lets writers append `rate` bytes for each byte of work.
+    pub fn crediting(self, rate: f64) -> Throttle<'a> {
+        Throttle { credit_rate: rate.max(LEAST_CREDIT_RATE), ..self }
+    }
+
+    /// Gives writers the credit for the work since the last pause.
+    pub fn grant_credit(&mut self) {
+        let work = std::mem::take(&mut self.unchecked);
+        self.segments.credit.grant((work as f64 * self.credit_rate) as u64);
     }
 
     /// Counts `bytes` of finished work.
@@ -68,11 +86,16 @@ impl<'a> Throttle<'a> {
 
     /// Sleeps until both limits allow more work.
     pub fn pause(&mut self) {
-        self.unchecked = 0;
+        self.grant_credit();
         if self.maintenance == Maintenance::Background {
             // The recorded time is valid for a second or two only, and background work may take
             // longer.
             expiry::record_clock(self.segments);
+        }
+        if self.segments.credit.is_urgent() {
+            // No later pause makes up for this work.
+            (self.started, self.spent, self.yielding) = (self.segments.disk.monotonic(), 0, 0.0);
+            return;
         }
         let yields = self.yielding > 0.0 && self.maintenance == Maintenance::Background;
         if yields {
@@ -88,10 +111,13 @@ impl<'a> Throttle<'a> {
         }
     }
 
-    /// Sleeps, but stops early when the store is closed.
+    /// Sleeps, but stops early when the store is closed or compaction becomes urgent.
     fn sleep(&self, mut left: Duration) {
-        while left > Duration::ZERO && !self.signals.is_stopping() {
-            let nap = left.min(Duration::from_millis(100));
+        while left > Duration::ZERO
+            && !self.signals.is_stopping()
+            && !self.segments.credit.is_urgent()
+        {
+            let nap = left.min(NAP);
             std::thread::sleep(nap);
             left -= nap;
         }

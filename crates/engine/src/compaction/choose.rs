@@ -23,7 +23,7 @@ const SMALL_SEGMENTS: usize = 8;
 
 /// Segments' worth of stale data that a busy store keeps, even if its log is small. The longer a
 /// segment waits, the fewer live records must be copied. An idle store removes this data.
-const BUSY_SEGMENTS: u64 = 4;
+pub(super) const BUSY_SEGMENTS: u64 = 4;
 
 pub(super) struct Victim {
     pub segment: Arc<Segment>,
@@ -76,8 +76,8 @@ impl Survey {
     /// Tombstones in `victim` below this sequence hide nothing, because all other segments were
     /// born at it or later.
     pub fn tombstone_floor(&self, victim: &Segment) -> Sequence {
-        let twins = self.all.iter().any(|s| s.id != victim.id && s.born == self.births[0]);
-        if victim.born == self.births[0] && !twins { self.births[1] } else { self.births[0] }
+        let twins = || self.all.iter().any(|s| s.id != victim.id && s.born == self.births[0]);
+        if victim.born == self.births[0] && !twins() { self.births[1] } else { self.births[0] }
     }
 
     /// Bytes that a rewrite of `segment` would free.

@@ -24,6 +24,8 @@
 //!   half-emptied sources. Checkpoints count them at once.
 //! - Only segments that compaction may rewrite are gathered, so their space can be freed.
 //! - The maintenance lock is released after each step.
+//! - In the background, originals and garbage together exceed the limit of
+//!   [backpressure](super::backpressure) by at most one step.
 
 mod batch;
 mod merge;
@@ -36,7 +38,8 @@ use std::sync::atomic::Ordering;
 
 use self::merge::Merge;
 use self::sample::Sample;
-use super::choose::{Output, Victim, may_rewrite};
+use super::backpressure::Garbage;
+use super::choose::{Output, Survey, Victim, may_rewrite};
 use super::{Compacted, Compactor, Effort, Progress, Survivors};
 use crate::error::{Error, Result};
 use crate::ids::SegmentId;
@@ -84,9 +87,38 @@ pub struct Gathering {
     done: Compacted,
     /// Bytes that merges have copied.
     merged: u64,
+    /// Whether there was too much garbage. The next job then begins when compaction has finished.
+    awaits_compaction: bool,
 }
 
 impl Gathering {
+    /// As [`run_background`](Gathering::run_background), but ends the job if the log has too much
+    /// garbage. Compaction then rewrites the rest of its sources, and a later job merges that.
+    ///
+    /// # Errors
+    /// As [`Compactor::run_background`].
+    pub fn run_bounded(
+        &mut self,
+        compactor: &Compactor,
+        effort: Effort,
+    ) -> Result<ControlFlow<()>> {
+        if !compactor.segments.memory.is_exceeded() {
+            return self.run_background(compactor, effort);
+        }
+        let has_victim =
+            || Survey::of(&compactor.segments).choose(compactor, None, effort, None).is_some();
+        self.awaits_compaction =
+            !Garbage::of(compactor).allows_gathering() || self.awaits_compaction && has_victim();
+        if !self.awaits_compaction {
+            return self.run_background(compactor, effort);
+        }
+        self.planned.clear();
+        if let Some(Job::Merge(_)) = self.job.take() {
+            end_merge(compactor, &mut compactor.maintenance.lock())?;
+        }
+        Ok(ControlFlow::Break(()))
+    }
+
     /// Does one step if the log exceeds the memory budget. Continues if more steps may follow.
     ///
     /// # Errors
@@ -225,10 +257,7 @@ impl Gathering {
             compactor.gathered.fetch_add(copied, Ordering::Relaxed);
             return Ok(Some(Job::Merge(merge)));
         }
-        compactor.count_originals_as_stale();
-        // Otherwise shorter runs would follow in this segment, and the long one be copied with them.
-        let sealed = survivors.seal(&compactor.segments);
-        step.and(sealed).map(|()| None)
+        step.and(end_merge(compactor, survivors)).map(|()| None)
     }
 
     /// Finds the next job. Looks at the trees only if the segments have changed.
@@ -293,6 +322,12 @@ impl Gathering {
         all.retain(|segment| open.contains(&Some(segment.id)) || may_gather(compactor, segment));
         all
     }
+}
+
+fn end_merge(compactor: &Compactor, survivors: &mut Survivors) -> Result<()> {
+    compactor.count_originals_as_stale();
+    // Otherwise shorter runs would follow in this segment, and the long one be copied with them.
+    survivors.seal(&compactor.segments)
 }
 
 fn may_gather(compactor: &Compactor, segment: &Segment) -> bool {

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::backpressure::credit_rate;
 use super::choose::{Output, Survey, Victim};
 use super::compressor::OpenOutput;
 use super::deferred::Deferred;
@@ -74,6 +75,7 @@ impl Survivors {
             let stale = victim.segment.usage().stale;
             victim.segment.add_stale(victim.segment.records_length().saturating_sub(stale));
             self.finish(compactor, &victim.segment)?;
+            compactor.update_pressure();
             done.segments += 1;
             done.bytes_freed += length.saturating_sub(copied);
         }
@@ -91,8 +93,10 @@ impl Survivors {
         effort: Effort,
     ) -> Result<Option<u64>> {
         assert!(victim.is_sealed(), "only sealed segments are rewritten");
-        let floor = Survey::of(&compactor.segments).tombstone_floor(victim);
-        let throttle = compactor.throttle(effort);
+        let survey = Survey::of(&compactor.segments);
+        let floor = survey.tombstone_floor(victim);
+        let throttle = compactor.throttle(effort).crediting(credit_rate(&survey, victim));
+        drop(survey);
         let suited = match output {
             Output::Compressed(dictionary) => Some(Arc::clone(dictionary)),
             _ => None,
@@ -179,6 +183,7 @@ impl Rewrite<'_> {
             return Ok(None);
         }
         self.survivors.flush(compactor)?;
+        self.throttle.grant_credit();
         Ok(Some(self.copied))
     }
 
@@ -216,6 +221,7 @@ impl Rewrite<'_> {
         }
         let Compactor { signals, .. } = self.compactor;
         self.survivors.flush(self.compactor)?;
+        self.compactor.update_pressure_if_due();
         self.throttle.pause();
         self.compactor.checkpoint_if_due(self.survivors, self.effort)?;
         Ok(if signals.is_stopping() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })

@@ -1,5 +1,6 @@
 //! The progress of compaction, and what it does about corruption.
 
+mod backpressure;
 mod gather;
 mod order;
 

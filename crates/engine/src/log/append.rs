@@ -301,6 +301,7 @@ impl Appender {
         debug_assert!(offset <= segment.capacity, "a batch lies in one segment");
         active.write(&self.scratch, &self.segments.fence)?;
         self.appended += offset - start;
+        self.segments.credit.set_appended(self.appended);
         self.next_sequence = sequence;
         self.segments.set_next_sequence(sequence);
         if self.scratch.capacity() > SCRATCH_KEPT {

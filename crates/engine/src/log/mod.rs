@@ -26,6 +26,7 @@
 
 pub mod append;
 pub mod commit;
+pub mod credit;
 pub mod end;
 pub mod in_flight;
 pub mod keys;

@@ -409,7 +409,8 @@ impl Segment {
         self.copied.store(0, Ordering::Relaxed);
     }
 
-    fn originals(&self, usage: &Usage) -> u64 {
+    /// Bytes of records that have copies, and are not stale in `usage`.
+    pub fn originals(&self, usage: &Usage) -> u64 {
         let others = self.records_length().saturating_sub(usage.stale + usage.tombstones);
         self.copied.load(Ordering::Relaxed).min(others)
     }

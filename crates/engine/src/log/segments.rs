@@ -25,6 +25,7 @@ use crate::fence::Fence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::index::HashSeed;
 use crate::limits::MAX_LIVE_SEGMENTS;
+use crate::log::credit::WriteCredit;
 use crate::log::memory_budget::MemoryBudget;
 use crate::log::reserve::Reserve;
 use crate::log::sections::{self, SectionOf};
@@ -65,6 +66,7 @@ pub struct Segments {
     pub hash_seed: HashSeed,
     /// Disk space for operations that must work on a full disk.
     pub reserve: Reserve,
+    pub credit: WriteCredit,
     pub snapshots: Snapshots,
     pub memory: Arc<MemoryBudget>,
     /// Set if the segments get section indexes.
@@ -96,6 +98,7 @@ impl Segments {
         Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
             reserve: Reserve::new(Arc::clone(&disk), names),
+            credit: WriteCredit::new(Arc::clone(&disk), options.segment_size),
             snapshots: Snapshots::new(options),
             memory: Arc::new(MemoryBudget::new(options.memory_budget)),
             section_of: OnceLock::new(),

@@ -110,6 +110,7 @@ fn commit_loop(core: &Core) {
         }
         core.syncer.sync_at_interval();
         core.syncer.upkeep();
+        core.compactor.update_pressure_if_due();
         if core.contents.segments.fence.check().is_ok() {
             core.expirer.remove_due();
         }
@@ -156,7 +157,7 @@ struct Work {
     idle_rounds: u32,
     sweep: expiry::Sweep,
     gathering: Gathering,
-    /// Whether gathering or compression has more steps, so that the next round begins at once.
+    /// Whether long work has more steps, so that the next round begins at once.
     has_more: bool,
     /// Size of all indexes at the last check, in bytes.
     index_bytes: u64,
@@ -223,8 +224,9 @@ impl Work {
             // Done first, because a checkpoint needs space too.
             core.compactor.keep_space();
             core.contents.keyspaces.free_unused(tolerated);
-            let step = self.gathering.run_background(&core.compactor, effort);
+            let step = self.gathering.run_bounded(&core.compactor, effort);
             self.has_more = step.is_ok_and(|step| step.is_continue());
+            core.compactor.update_pressure();
             // Checked between segments, because the log grows fastest while compaction is busy.
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
@@ -232,12 +234,15 @@ impl Work {
             self.verify_displaced(core, Effort::Busy);
             sections::extend_all(&core.contents.segments);
             let compacted = core.compactor.run_background(effort);
-            let continues = match self.has_more {
-                // Gathering may take hours, and the other work of a round must not wait for it.
-                true => core.options.disk.monotonic() < end,
-                false => compacted.is_ok_and(|done| done.segments > 0),
-            };
-            if !continues || core.signals.is_stopping() {
+            let has_compacted = compacted.is_ok_and(|done| done.segments > 0);
+            self.has_more |= has_compacted;
+            // Both may take hours, and the other work of a round must not wait for them.
+            let is_over = core.options.disk.monotonic() >= end || core.signals.is_stopping();
+            if is_over && has_compacted {
+                // Freeing space comes before compression.
+                return;
+            }
+            if is_over || !self.has_more {
                 break;
             }
         }

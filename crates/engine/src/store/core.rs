@@ -103,6 +103,7 @@ impl Core {
             signals: signals.clone(),
             saves_space: AtomicBool::new(false),
             gathered: AtomicU64::new(0),
+            measured_at: AtomicU64::new(0),
         });
         let expirer = Arc::new(Expirer::new(contents.clone(), options.buffer_size));
         let committer = Arc::new(Committer::new(

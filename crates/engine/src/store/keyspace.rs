@@ -14,6 +14,8 @@ use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
+use crate::log::append::claim_of;
+use crate::log::reserve::Claim;
 use crate::log::{Effect, Operation};
 use crate::store::Entry;
 use crate::store::changes::remove_each_key;
@@ -158,6 +160,7 @@ impl Keyspace {
         let (value, tag) = (value.as_ref(), ValueTag::PLAIN);
         let effect = Effect::Set { value, tag, expires_at: None };
         let operation = Operation { keyspace: self.number(), key: key.as_ref(), effect };
+        self.core().compactor.await_credit(|| Claim::Growth);
         self.core().writer.write(&[operation]).map(|_| ())
     }
 
@@ -193,7 +196,9 @@ impl Keyspace {
         if batch.does_nothing() {
             return Ok(self.contents().segments.last_sequence());
         }
-        self.core().writer.write_if_met(batch.requirements(self.number()), &self.operations(batch))
+        let operations = self.operations(batch);
+        self.core().compactor.await_credit(|| claim_of(&operations));
+        self.core().writer.write_if_met(batch.requirements(self.number()), &operations)
     }
 
     /// The operations of a batch. Converts expiry times from times of day to the expiry clock.
@@ -243,7 +248,8 @@ impl Keyspace {
     /// Writes a batch without blocking. `done` is called when the batch is applied and as durable
     /// as the options require, or when it has failed. `done` runs on a thread of the store, or on
     /// this one if there is nothing to wait for. It must not block. Batches submitted by one thread
-    /// take effect in order.
+    /// take effect in order. The caller should pause while
+    /// [`slows_writers`](crate::KvStore::slows_writers) is true.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.does_nothing() {
             return done(Ok(self.contents().segments.last_sequence()));

@@ -32,6 +32,13 @@ impl KvStore {
         self.core().syncer.sync()
     }
 
+    /// Whether writers have outrun background compaction. Blocking calls that store something then
+    /// wait, each for about a second at most. Removals and [`submit`](crate::Keyspace::submit) never do.
+    #[inline]
+    pub fn slows_writers(&self) -> bool {
+        self.contents().segments.credit.is_exhausted()
+    }
+
     /// The failure after which the store accepts no more writes, if there was one. Writes work
     /// again after the store is reopened. [`Error::ReadOnly`] if it was opened read-only.
     pub fn failure(&self) -> Option<Error> {
@@ -41,8 +48,8 @@ impl KvStore {
     /// Rewrites all segments with stale data, within the budget of the options. Also brings the
     /// records of ordered keyspaces together in the order of their keys, so that ranges read neighbours.
     ///
-    /// Writes continue, and never wait for compaction. If they are faster, the call still ends, and
-    /// leaves their stale data: see [`Stats::compaction_debt`].
+    /// Writes continue, but may be [slowed](KvStore::slows_writers). The call ends in any case, and
+    /// may leave their stale data: see [`Stats::compaction_debt`].
     ///
     /// # Errors
     /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].

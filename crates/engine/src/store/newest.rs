@@ -136,7 +136,13 @@ impl BatchWriter {
             }
             Ok(decision)
         };
-        self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))
+        let decided =
+            self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))?;
+        if matches!(decided, Decision::Write(_)) {
+            // Afterwards, as only the decision shows whether the write removes.
+            self.compactor.await_credit(|| claim.get());
+        }
+        Ok(decided)
     }
 
     fn try_to_write_decided<'o, W: AsRef<[Operation<'o>]>, D>(

@@ -59,7 +59,6 @@ impl Signals {
     }
 
     /// Makes the maintenance thread begin its next round at once.
-    #[cfg(feature = "server")]
     pub fn wake_maintenance(&self) {
         self.maintenance.wake();
     }

@@ -1,6 +1,7 @@
 //! Statistics of a store.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::log::record_cache::RecordCache;
 use crate::store::core::Core;
@@ -36,6 +37,8 @@ pub struct Stats {
     pub gathered_bytes: u64,
     /// Stale bytes beyond the allowed amount, which compaction must still remove.
     pub compaction_debt: u64,
+    /// For how long writers were limited to the speed of compaction since the store was opened.
+    pub backpressure_time: Duration,
     /// Number of records with an expiry time, including old and expired ones.
     pub expiring_records: u64,
     /// Number of expired keys removed since the store was opened.
@@ -75,6 +78,7 @@ impl Stats {
             bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
             gathered_bytes: load(&core.compactor.gathered),
             compaction_debt: stale_bytes.saturating_sub(allowed),
+            backpressure_time: core.contents.segments.credit.time_behind(),
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),
             memory_budget: memory.bytes(),

@@ -2,6 +2,7 @@
 
 // The tests measure times of the real machine.
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
@@ -91,13 +92,15 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
         store.write(&batch).unwrap();
     };
     (0..KEYS).for_each(|key| move_one(key, key, 0));
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        // The work is fixed, as nothing slows a writer that is faster than compaction.
-        let writer = scope.spawn(|| {
-            (0..50_000).for_each(|round| move_one(round % KEYS, round % KEYS, round % 1000));
+        scope.spawn(|| {
+            for round in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                move_one(round % KEYS, round % KEYS, round % 1000);
+            }
         });
         let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<u64>().unwrap();
-        for round in (0..).take_while(|round| *round < 200 || !writer.is_finished()) {
+        for round in 0..200 {
             let snapshot = store.snapshot().unwrap();
             assert_eq!(snapshot.len(&store).unwrap(), KEYS);
             if round % 20 == 0 {
@@ -111,6 +114,7 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
             let one = |keyspace| number(snapshot.get(keyspace, &key).unwrap().unwrap());
             assert_eq!(one(&store) + one(&ordered), 2000);
         }
+        is_done.store(true, Ordering::Relaxed);
     });
 }
 

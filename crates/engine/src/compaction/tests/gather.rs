@@ -142,6 +142,22 @@ fn collections_that_grew_in_turn_become_one_run_with_two_copies_and_long_reads()
 }
 
 #[test]
+fn background_gathering_never_doubles_the_log() {
+    let mut bench = Bench::filled(options(64 << 10), 40, 256);
+    let (live, compactor) =
+        (bench.store.stats().live_bytes, Arc::clone(&bench.store.core().compactor));
+    let has_ended = (0..1000).any(|_| {
+        let step = bench.gathering.run_bounded(&compactor, Effort::Idle).unwrap();
+        assert!(bench.store.stats().log_bytes < live * 7 / 4);
+        compactor.run_background(Effort::Idle).unwrap().segments == 0 && step.is_break()
+    });
+    assert!(has_ended && bench.store.stats().log_bytes < live * 11 / 10);
+    assert!(bench.segments_of(256) <= 2, "{}", bench.segments_of(256));
+    assert!(bench.gathered() < live * 5 / 2);
+    bench.check();
+}
+
+#[test]
 fn more_segments_than_one_job_takes_are_gathered_by_a_full_compaction() {
     let bench = Bench::filled(options(16 << 10).memory_budget(u64::MAX), 100, 128);
     let before = bench.store.stats();

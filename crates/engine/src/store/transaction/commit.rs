@@ -64,6 +64,10 @@ impl Transaction {
         };
         let outcome = core.compactor.with_space(|| claim_of(&operations), attempt);
         *disk_full = refusal.take();
+        if matches!(outcome, Ok(None)) {
+            // Afterwards, as an earlier wait would cause conflicts.
+            core.compactor.await_credit(|| claim_of(&operations));
+        }
         outcome
     }
 

@@ -1,0 +1,80 @@
+//! When writers wait for compaction, and what that achieves.
+
+use super::*;
+use crate::Durability;
+use crate::compaction::backpressure::Garbage;
+use crate::log::credit::{MAX_WAIT, Pressure};
+
+const SEGMENT: u64 = 16 << 10;
+const KEYS: u32 = 1000;
+
+fn filled(disk: &SimDisk, options: Options) -> KvStore {
+    let options = options.segment_size(SEGMENT).durability(Durability::Os);
+    let store = KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap();
+    (0..KEYS).for_each(|key| submit(&store, key));
+    store
+}
+
+/// Never waits.
+fn submit(store: &KvStore, key: u32) {
+    store.submit(WriteBatch::new().set(key.to_be_bytes(), [7; 300]), |done| _ = done.unwrap());
+}
+
+/// Does what the background threads do.
+fn measure(store: &KvStore) -> Pressure {
+    let pressure = Garbage::of(&store.core().compactor).pressure();
+    store.contents().segments.credit.set_pressure(pressure);
+    pressure
+}
+
+fn compact_one(store: &KvStore) {
+    measure(store);
+    store.core().compactor.run_background(Effort::Busy).unwrap();
+    measure(store);
+}
+
+/// Compaction gets a turn only when the writer waits.
+#[test]
+fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
+    let store = filled(&SimDisk::new(), Options::tiny());
+    let (live, mut random) = (store.stats().live_bytes, fastrand::Rng::with_seed(1));
+    store.contents().segments.credit.grant(0);
+    for _ in 0..8 * KEYS {
+        submit(&store, random.u32(..KEYS));
+        measure(&store);
+        if store.slows_writers() {
+            compact_one(&store);
+            assert!(!store.slows_writers());
+        }
+        assert!(store.stats().log_bytes < 2 * live);
+    }
+}
+
+#[test]
+fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
+    let disk = SimDisk::new();
+    let store = filled(&disk, Options::tiny());
+    (0..KEYS).for_each(|key| assert!(store.remove(key.to_be_bytes()).unwrap()));
+    assert_eq!(measure(&store), Pressure::Behind);
+    (0..100).for_each(|key| submit(&store, key));
+    assert!(!store.slows_writers(), "compaction has not begun");
+    for _ in 0..3 {
+        compact_one(&store);
+        assert!(measure(&store) == Pressure::Behind && !store.slows_writers());
+        (0..20).for_each(|key| submit(&store, key));
+        assert!(store.slows_writers());
+    }
+    disk.advance(MAX_WAIT);
+    assert!(!store.slows_writers());
+    assert_eq!(store.stats().backpressure_time, MAX_WAIT);
+}
+
+#[test]
+fn garbage_that_must_be_kept_is_no_pressure() {
+    let (disk, minute) = (SimDisk::new(), Duration::from_secs(60));
+    let store = filled(&disk, Options::tiny().keep_changes(minute));
+    (0..KEYS).for_each(|key| submit(&store, key));
+    assert_eq!(measure(&store), Pressure::Low);
+    disk.advance(2 * minute);
+    assert_eq!(measure(&store), Pressure::Behind);
+}
