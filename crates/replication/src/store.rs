@@ -82,6 +82,11 @@ pub trait NodeStore: ShardData {
         true
     }
 
+    /// Whether writes have outrun compaction.
+    fn slows_writers(&self) -> bool {
+        false
+    }
+
     fn fullness(&self) -> Fullness {
         Fullness::Ample
     }

@@ -52,6 +52,12 @@ impl Data {
         if self.is_index_full() { INDEX_FULL } else { OUT_OF_MEMORY }
     }
 
+    /// Whether commands that store something should wait, because they have outrun compaction.
+    #[inline]
+    pub fn slows_writers(&self) -> bool {
+        self.store.slows_writers()
+    }
+
     /// Called before a command runs. `stores` returns whether it may store something.
     #[inline]
     pub fn watch_volume(&self, stores: impl FnOnce() -> bool) {

@@ -309,6 +309,10 @@ impl NodeStore for EngineStore {
                 .any(is_within)
     }
 
+    fn slows_writers(&self) -> bool {
+        self.store.slows_writers()
+    }
+
     fn fullness(&self) -> Fullness {
         self.store.fullness()
     }

@@ -14,10 +14,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Fullness;
 #[cfg(feature = "simulation")]
 use aryavarth::planted::{Planted, is_planted};
-use aryavarth_raft::{Delivery, WriteCount};
+use aryavarth::{Effect, Fullness};
+use aryavarth_raft::{Delivery, Role, WriteCount};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -29,6 +29,7 @@ use crate::log::syncer::Syncer;
 use crate::raft::entry::{self, Entry, Write, weight, work_of};
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::stepping_down::purge_corrupt_entries;
+use crate::raft::timing::Timeout;
 use crate::raft::{membership, vote};
 use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
@@ -42,6 +43,10 @@ const REQUEST_ENTRIES: u64 = 1024;
 const INLINE_WORK: usize = 4096;
 /// Bytes per second of the slowest disk that does not count as stalled.
 const SLOWEST_DISK: u64 = 4 << 20;
+/// Maximum wait of a follower for its compaction. Its answers wait too, and they renew the lease.
+const MAX_COMPACTION_WAIT: Timeout = Timeout::from_millis(100);
+/// How often it checks meanwhile.
+const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// Entries from the log, for a follower.
 struct LogRead {
@@ -93,6 +98,7 @@ impl Writer {
                 deliveries.extend(state.raft.deliveries());
                 state.write_deadline = Some(self.deadline(&writes));
             }
+            self.wait_for_compaction(&writes).await;
             for write in writes.drain(..) {
                 self.write(write).await?;
             }
@@ -106,6 +112,20 @@ impl Writer {
                 () = self.replica.to_write.notified() => continue,
             };
             self.deliver_read(read)?;
+        }
+    }
+
+    /// A follower whose compaction is behind stores entries later, as with a slow disk. That slows the
+    /// clients if a majority needs this follower. A leader slows its clients itself.
+    async fn wait_for_compaction(&self, writes: &[Write]) {
+        let replica = &*self.replica;
+        let is_slowed =
+            || replica.store.slows_writers() && replica.state().raft.role() != Role::Leader;
+        if is_slowed() && writes.iter().any(stores_values) {
+            let until = Moment::now() + replica.timing.of(MAX_COMPACTION_WAIT);
+            while is_slowed() && Moment::now() < until {
+                tokio::time::sleep(COMPACTION_RETRY_DELAY).await;
+            }
         }
     }
 
@@ -239,6 +259,16 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+fn stores_values(write: &Write) -> bool {
+    let Write::Append(entries) = write else { return false };
+    entries.iter().any(|entry| match &entry.payload {
+        aryavarth_raft::Payload::Data(batch) => {
+            batch.operations().any(|it| it.effect != Effect::Remove)
+        }
+        _ => false,
+    })
 }
 
 /// The first entries of a range, at least one.

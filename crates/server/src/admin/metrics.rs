@@ -375,6 +375,12 @@ fn of_store(
         u64::from(data.exceeds_limit()),
     )?;
     page.counter(
+        "aryavarth_compaction_backpressure",
+        "Time for which writers were limited to the speed of compaction",
+        Some(&Unit::Seconds),
+        stats.backpressure_time.as_secs_f64(),
+    )?;
+    page.counter(
         "aryavarth_evicted_keys",
         "Keys removed because of maxmemory",
         None,

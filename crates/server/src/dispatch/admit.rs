@@ -1,7 +1,10 @@
 //! The first stage: whether a client may send a request now.
 
-use aryavarth_acl::spec::Special;
+use std::time::Duration;
+
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_cluster::clock;
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_data::error::{
@@ -14,6 +17,11 @@ use super::evaluate::{Halt, Wait};
 use super::obstacle::Obstacle;
 use crate::command::{Registered, pubsub};
 use crate::run::Turn;
+
+/// Maximum time for which a request waits for compaction. Clients have timeouts.
+const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(1);
+/// How often it tries again meanwhile.
+const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 impl Turn<'_> {
     /// The order of the checks decides which error a client gets.
@@ -65,6 +73,9 @@ impl Turn<'_> {
     pub(super) fn admit_to_memory(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
         let data = &self.server.data;
         data.watch_volume(|| spec.may_write() || spec.special == Special::Exec);
+        if data.slows_writers() {
+            self.wait_for_compaction(session, spec)?;
+        }
         if data.storing() == Storing::Allowed {
             return Ok(());
         }
@@ -77,6 +88,28 @@ impl Turn<'_> {
             Storing::Refused if !spec.runs_script() => Err(data.refusal().into()),
             Storing::Refused | Storing::Allowed => Ok(()),
         }
+    }
+
+    /// Postpones a request that may store something. The stream of `REPLICAOF` is never slowed: a
+    /// primary disconnects a replica that lags.
+    #[cold]
+    fn wait_for_compaction(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
+        let stores = |spec: &Spec| {
+            spec.runs_script()
+                || spec.flags.contains(Flags::WRITE) && spec.flags.contains(Flags::DENYOOM)
+        };
+        let is_slowed = match session.transaction() {
+            _ if session.sender().is_trusted() => false,
+            Some(queued) => {
+                spec.special == Special::Exec && queued.commands().any(|(spec, _)| stores(spec))
+            }
+            None => stores(spec),
+        };
+        let now = clock::monotonic();
+        if is_slowed && now < self.read_at + MAX_COMPACTION_WAIT {
+            return Err(Wait::Until(now + COMPACTION_RETRY_DELAY).into());
+        }
+        Ok(())
     }
 
     /// Queues a command for `EXEC`.

@@ -77,6 +77,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aryavarth_segments", store.segments);
     page.line("aryavarth_quarantined_segments", store.quarantined_segments);
     page.line("aryavarth_compaction_debt_bytes", store.compaction_debt);
+    page.line("aryavarth_compaction_backpressure_ms", store.backpressure_time.as_millis());
     page.line("aryavarth_compressed_bytes", store.compressed_bytes);
     page.line("aryavarth_gathered_bytes", store.gathered_bytes);
     if let Ok(space) = server.data.disk_space() {
