@@ -94,13 +94,26 @@ pub fn is_valid(pack: &[u8]) -> bool {
 
 /// Appends items to a listpack.
 pub fn append<'a>(pack: &mut Vec<u8>, items: impl IntoIterator<Item = Item<'a>>) {
-    let mut count = usize::from(u16::from_le_bytes([pack[4], pack[5]]));
+    let mut added = 0;
     pack.pop();
     for item in items {
         encode(item, pack);
-        count += 1;
+        added += 1;
     }
+    close(pack, added);
+}
+
+/// Appends items of another listpack as they are encoded there.
+pub fn append_encoded(pack: &mut Vec<u8>, items: &[u8]) {
+    pack.pop();
+    pack.extend_from_slice(items);
+    close(pack, Items { pack: items, position: 0 }.count());
+}
+
+/// Writes the end and the header after `added` items were appended.
+fn close(pack: &mut Vec<u8>, added: usize) {
     pack.push(END);
+    let count = usize::from(u16::from_le_bytes([pack[4], pack[5]])) + added;
     let count = u16::try_from(count).unwrap_or(u16::MAX);
     pack[4..HEADER].copy_from_slice(&count.to_le_bytes());
     write_length(pack);
@@ -117,7 +130,8 @@ pub fn replace(pack: &mut Vec<u8>, position: usize, number: i64) {
     }
     let mut new = Vec::new();
     encode(Item::Integer(number), &mut new);
-    drop(pack.splice(position..position + length + back_length(length), new));
+    let end = pack.len().min(position + length + back_length(length));
+    drop(pack.splice(position..end, new));
     write_length(pack);
 }
 

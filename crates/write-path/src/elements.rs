@@ -24,7 +24,7 @@ use aryavarth_containment::uncontained;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_values::elements::{CollectionId, is_inserted_item};
 use aryavarth_values::list::End;
-use aryavarth_values::stream::BlockSummary;
+use aryavarth_values::stream::{BlockSummary, StreamId};
 
 pub use self::order::ElementOrder;
 use super::replaced::effect_of;
@@ -42,10 +42,12 @@ pub struct Summary {
     pub count: u64,
     /// Two positions of a list that is not empty, or two packed scores of a sorted set. No element
     /// is before the first or behind the second. Of a stream, the two parts of the id of its last
-    /// block, which may have been removed.
+    /// piece, which may have been removed.
     pub ends: Option<(u64, u64)>,
-    /// The first block of a stream, if `XADD` has read it and the block has not changed since.
+    /// The first block of a stream, if `XADD` has read it and it has lost no entries since.
     pub first_block: Option<BlockSummary>,
+    /// A piece of a stream before which there are no entries. It may have been removed.
+    pub first_piece: Option<StreamId>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,
     /// The newest batch that has changed it.

@@ -41,7 +41,12 @@ fn time_of_day(cx: &Context<'_, '_>) -> u64 {
 
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {
     let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
-    reply.bulk(&[millis.as_bytes(), b"-", sequence.as_bytes()].concat());
+    let (millis, sequence) = (millis.as_bytes(), sequence.as_bytes());
+    // Each number has up to 20 digits.
+    let (mut text, end) = ([b'-'; 41], millis.len() + 1 + sequence.len());
+    text[..millis.len()].copy_from_slice(millis);
+    text[millis.len() + 1..end].copy_from_slice(sequence);
+    reply.bulk(&text[..end]);
 }
 
 fn write_entry(reply: &mut Reply<'_>, entry: &Entry<'_>) {

@@ -65,7 +65,6 @@ struct Read<'a> {
     key: &'a [u8],
     /// The last id that the client knows.
     after: StreamId,
-    has_entries: bool,
 }
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key … id …`
@@ -80,15 +79,22 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     }
     let mut reads = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
-        reads.push(find(cx, key, id)?);
+        let after = match StreamId::parse(id, 0) {
+            // With several keys, the error of a key precedes that of a later id.
+            Ok(after) if request.keys.len() == 1 => after,
+            _ => known_id(cx, key, id)?,
+        };
+        reads.push(Read { key, after });
     }
     let mut parts = CountedItems::new(reply);
-    for read in reads.iter().filter(|read| read.has_entries) {
+    for read in &reads {
         let Some(from) = read.after.next() else { continue };
         let end = parts.end();
         cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
             parts.truncate(end);
-            write_entries(&mut begin_part(&mut parts, read.key), entries);
+            if !entries.is_empty() {
+                write_entries(&mut begin_part(&mut parts, read.key), entries);
+            }
         })?;
     }
     match request.timeout {
@@ -102,15 +108,15 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-fn find<'a>(cx: &mut Context<'_, '_>, key: &'a [u8], id: &[u8]) -> Result<Read<'a>, CommandError> {
-    let (last_id, newest) = cx.stream(key).last_ids()?;
-    let after = match id {
-        b"$" => last_id,
-        b"+" => newest.and_then(StreamId::previous).unwrap_or_default(),
-        b">" => return Err(NEW_OUTSIDE_GROUP),
-        id => StreamId::parse(id, 0).map_err(CommandError::because)?,
-    };
-    Ok(Read { key, after, has_entries: newest.is_some_and(|newest| newest > after) })
+/// The last id that the client knows. Fails first if the key has another type.
+fn known_id(cx: &mut Context<'_, '_>, key: &[u8], id: &[u8]) -> Result<StreamId, CommandError> {
+    let last_id = cx.stream(key).last_id()?;
+    match id {
+        b"$" => Ok(last_id),
+        b"+" => Ok(cx.stream(key).newest()?.and_then(StreamId::previous).unwrap_or_default()),
+        b">" => Err(NEW_OUTSIDE_GROUP),
+        id => StreamId::parse(id, 0).map_err(CommandError::because),
+    }
 }
 
 /// The request with the id that each `$` means now.

@@ -11,4 +11,5 @@ mod large_lists;
 mod models;
 mod named;
 mod stepped_log;
+mod stream_pieces;
 mod work;

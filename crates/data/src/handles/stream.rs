@@ -7,7 +7,7 @@
 //!  cx.stream(key).view(&[needed], take)?         any other read
 //! ```
 //!
-//! A small stream is one record. A large one has a record for each block of entries, each group,
+//! A small stream is one record. A large one has an element for each piece of a block, each group,
 //! each consumer and each pending entry. So a write opens the stream, loads what is [`Needed`], changes
 //! that, and saves it.
 
@@ -24,6 +24,8 @@ mod producers;
 mod read;
 mod release;
 mod removal;
+mod stored_pieces;
+mod trim;
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::list::End;
@@ -36,13 +38,14 @@ pub use self::claim::Claim;
 pub use self::group::{GroupAt, no_group, no_such_group};
 pub use self::needed::{EntryRange, Needed};
 pub(super) use self::open::Loaded;
-use self::open::OpenStream;
+use self::open::{OpenStream, read_state};
 pub use self::pending_range::PendingRange;
 use self::pending_range::is_idle;
 pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
 pub use self::release::{Deliveries, Release};
 pub use self::removal::Removal;
 use super::collections::{Found, MALFORMED};
+use super::elements::Elements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -71,10 +74,14 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
     }
 
-    /// Two ids: the highest one that was ever used, or `0-0`; and that of the last entry, if there is one.
-    pub fn last_ids(&mut self) -> Result<(StreamId, Option<StreamId>), CommandError> {
-        let ids = |stream: &Stream<'_>| (stream.last_id, stream.last().map(|entry| entry.id));
-        Ok(self.view(&[Needed::LastEntry], ids)?.unwrap_or_default())
+    /// The highest id that was ever used, or `0-0`.
+    pub fn last_id(&mut self) -> Result<StreamId, CommandError> {
+        Ok(self.view(&[], |stream| stream.last_id)?.unwrap_or_default())
+    }
+
+    /// The id of the last entry, if there is one.
+    pub fn newest(&mut self) -> Result<Option<StreamId>, CommandError> {
+        Ok(self.view(&[Needed::LastEntry], |stream| stream.last().map(|entry| entry.id))?.flatten())
     }
 
     /// Calls `take` with the entries of a range. `None` if the stream does not exist.
@@ -94,13 +101,17 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     /// without a stream. Fails if the id is too low.
     pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
         let (cx, key) = (&mut *self.cx, self.key);
-        let found = cx.collections().find_decoded::<Stream<'static>>(key)?;
-        if let Found::Large(root) = &found
-            && let Some(id) = append::try_append(cx, key, root.id, entry)?
-        {
-            return Ok(Some(id));
-        }
-        let mut found = match OpenStream::of_found(cx, found)? {
+        let found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
+            Found::Large(root) => {
+                let state = read_state(cx, root.id)?;
+                if let Some(last) = append::last_piece(cx, root.id, state.count(), entry)? {
+                    return append::append(cx, (key, root.id), state, last, entry).map(Some);
+                }
+                Some(OpenStream::of_state(root, state).for_change(cx))
+            }
+            found => OpenStream::of_found(cx, found)?,
+        };
+        let mut found = match found {
             None if entry.missing == Missing::Leave => return Ok(None),
             found => found.unwrap_or_default(),
         };
@@ -136,7 +147,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     ) -> Result<usize, CommandError> {
         let Some(mut found) = self.open()? else { return Ok(0) };
         let ids = ids()?;
-        found.load(self.cx, Needed::Entries(&ids))?;
+        found.load(self.cx, Needed::Deleted(&ids))?;
         let removed = ids.into_iter().filter(|id| found.value.delete(*id)).count();
         if removed > 0 {
             found.save(self.cx, self.key, Some("xdel"))?;
@@ -150,14 +161,17 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         trim: Option<Trim>,
         policy: DeletionPolicy,
     ) -> Result<usize, CommandError> {
-        let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
-        // Queues trim after each job, and mostly remove nothing.
-        if let Found::Large(root) = &found
-            && !append::may_trim(self.cx, root.id, trim, policy)?
-        {
-            return Ok(0);
-        }
-        let Some(mut found) = OpenStream::of_found(self.cx, found)? else { return Ok(0) };
+        let found = match self.cx.collections().find_decoded::<Stream<'static>>(self.key)? {
+            Found::Large(root) => {
+                let state = read_state(self.cx, root.id)?;
+                let mut elements = Elements::of_stream(self.cx, root.id);
+                // Queues trim after each job, and mostly remove nothing.
+                trim::may_trim(&mut elements, trim, policy, state.count())?
+                    .then(|| OpenStream::of_state(root, state).for_change(self.cx))
+            }
+            found => OpenStream::of_found(self.cx, found)?,
+        };
+        let Some(mut found) = found else { return Ok(0) };
         let trimmed = found.trim(self.cx, trim, policy)?;
         if trimmed > 0 {
             found.save(self.cx, self.key, Some("xtrim"))?;
@@ -185,10 +199,15 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         if entries_added.is_some_and(|added| added < stream.count() as u64) {
             return Err(BELOW_LENGTH);
         }
-        stream.last_id = last_id;
+        stream.set_last_id(last_id);
         stream.entries_added = entries_added.unwrap_or(stream.entries_added);
         if max_deleted_id != StreamId::MIN {
             stream.max_deleted_id = max_deleted_id;
+        }
+        if let Some(id) = found.id() {
+            // New entries may now precede the cached ids.
+            Elements::of_stream(self.cx, id)
+                .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
         }
         found.save(self.cx, self.key, Some("xsetid"))
     }
@@ -212,7 +231,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
             Found::Missing => Ok(None),
             Found::Small(taken) => taken.map(Some).ok_or(MALFORMED),
             Found::Large(root) => {
-                let mut stream = OpenStream::of_root(self.cx, root)?;
+                let mut stream = OpenStream::of_state(root, read_state(self.cx, root.id)?);
                 needed.iter().try_for_each(|needed| stream.load(self.cx, *needed))?;
                 Ok(Some(take(&stream.value)))
             }
@@ -226,13 +245,13 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     }
 }
 
-/// The id for a new entry. Loads the block that may take it.
+/// The id for a new entry. Loads the piece that may take it.
 fn next_id(
     cx: &mut Context<'_, '_>,
     found: &mut OpenStream,
     entry: &NewEntry<'_>,
 ) -> Result<StreamId, CommandError> {
-    found.load_last(cx)?;
+    found.load_piece_at(cx, StreamId::MAX)?;
     found.value.next_id(entry.id, entry.now).map_err(CommandError::because)
 }
 

@@ -5,8 +5,8 @@ use super::step::Step;
 
 /// More than one batch of a sweep removes.
 const ENTRIES: usize = 600;
-/// The owner, the state of the stream, and a block for 100 entries.
-const OTHERS: u64 = 1 + 1 + 6;
+/// The owner, the state of the stream, and three pieces for each block of 100 entries.
+const OTHERS: u64 = 1 + 1 + 3 * 6;
 
 fn ids() -> impl Iterator<Item = String> {
     (1..=ENTRIES).map(|millis| format!("{millis}-0"))

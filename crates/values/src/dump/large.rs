@@ -10,7 +10,7 @@ use super::{PIECE, Reader, Value, malformed, too_long};
 use crate::chunks;
 use crate::elements::{CollectionId, Element, MainParts, Part};
 use crate::rdb::{self, Object};
-use crate::stream::{ElementKey, Sent, Stream, StreamId};
+use crate::stream::{Block, ElementKey, Sent, Stream, StreamId, piece_of};
 use crate::types::{self, Collection, Exchange, ValueType};
 
 /// A value with a record for each element.
@@ -54,10 +54,13 @@ impl<'r> Large<'r> {
             ValueType::Stream => self.blocks(),
             _ => self.id.range(self.parts),
         };
-        let mut elements = self.reader.elements(range);
+        let mut elements = self.reader.elements(range).peekable();
         let mut next = move || loop {
             let (mut piece, mut length) = (Vec::new(), 0);
-            while length < PIECE
+            let continues = |next: &io::Result<Element>| {
+                next.as_ref().map_or(true, |it| later_piece(it).is_some())
+            };
+            while (length < PIECE || elements.peek().is_some_and(continues))
                 && let Some(element) = elements.next().transpose()?
             {
                 length += element.key.len() + element.value.len();
@@ -107,8 +110,11 @@ impl<'r> Large<'r> {
         let (mut found, mut length) = (Vec::new(), 0);
         for element in self.reader.elements(self.id.range(self.parts)) {
             let element = element?;
-            // Each suffix has 8 bytes that the packed value does not contain.
-            length += (element.suffix().len() + element.value.len()).saturating_sub(8);
+            length += match later_piece(&element) {
+                Some(piece) => piece.entries_length(),
+                // Each suffix has 8 bytes that the packed value does not contain.
+                None => (element.suffix().len() + element.value.len()).saturating_sub(8),
+            };
             if length > limit {
                 return Err(too_long());
             }
@@ -158,4 +164,12 @@ impl<'r> Large<'r> {
         };
         from_fn(move || next().transpose())
     }
+}
+
+/// The element as a piece of a stream's block that an earlier element begins.
+fn later_piece(element: &Element) -> Option<Block<'_>> {
+    if !element.borrowed().is_in(Part::Stream) {
+        return None;
+    }
+    piece_of(element.suffix(), &element.value).filter(|piece| !piece.begins_block())
 }

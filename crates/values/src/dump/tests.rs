@@ -63,6 +63,7 @@ fn large_values() -> Vec<Object> {
         Object::Set(texts().map(|(_, text)| text).collect()),
         Object::SortedSet(texts().map(|(number, text)| (text, number as f64)).collect()),
         Object::Hash(texts().map(field).collect()),
+        stream_with_divided_blocks(),
         Object::Stream(rdb::Stream {
             entries: texts().map(entry).collect(),
             last_id: EntryId::new(400, 0),
@@ -72,6 +73,16 @@ fn large_values() -> Vec<Object> {
             groups: vec![group],
         }),
     ]
+}
+
+/// Each block has several elements, which must be in the same piece of the dump.
+fn stream_with_divided_blocks() -> Object {
+    let entry = |millis| StreamEntry {
+        id: EntryId::new(millis, 0),
+        fields: vec![(b"f".to_vec(), vec![b'x'; 550])],
+    };
+    let (entries, last_id) = ((1..=5000).map(entry).collect(), EntryId::new(5000, 0));
+    Object::Stream(rdb::Stream { entries, last_id, entries_added: 5000, ..rdb::Stream::default() })
 }
 
 fn sorted(mut object: Object) -> Object {

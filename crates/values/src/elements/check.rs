@@ -80,8 +80,8 @@ mod tests {
         let mut group = Group::default();
         group.insert(0, b"consumer", 5);
         stream.set_groups(&Groups::from([(b"g".to_vec(), group)]));
-        // The state, two blocks, the group and its consumer.
-        assert_eq!(elements(&stream), 5);
+        // The state, two blocks in five pieces, the group and its consumer.
+        assert_eq!(elements(&stream), 8);
     }
 
     #[test]

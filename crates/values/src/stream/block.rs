@@ -11,8 +11,11 @@
 //!
 //! A deleted entry keeps its place and gets a flag. A block without other entries is removed.
 
+mod pieces;
+
 use std::borrow::Cow;
 
+use self::pieces::Origin;
 use super::id::StreamId;
 use crate::listpack::{self, Item, Items};
 
@@ -21,16 +24,15 @@ const FULL: usize = 4096;
 /// Maximum number of entries of a block, including deleted ones.
 pub const MOST_ENTRIES: usize = 100;
 
-/// Maximum bytes of an item besides its text. An entry has up to five items besides its fields.
-const ITEM_OVERHEAD: usize = 10;
-
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 
+/// A block, or one of the pieces in which a large stream stores it.
 #[derive(Clone, Debug)]
 pub struct Block<'a> {
-    /// The id that its first entry has or had. Other ids are stored as differences.
+    /// None of its entries has a lower id, and all earlier entries have one.
     pub first_id: StreamId,
+    origin: Origin,
     items: Cow<'a, [u8]>,
     /// Whether the block is new, or entries were added or deleted since it was read.
     is_changed: bool,
@@ -62,6 +64,14 @@ pub struct BlockSummary {
     pub count: usize,
 }
 
+impl BlockSummary {
+    /// The summary with the next piece of the block.
+    #[must_use]
+    pub fn followed_by(self, next: BlockSummary) -> BlockSummary {
+        BlockSummary { count: self.count.saturating_add(next.count), ..next }
+    }
+}
+
 impl<'a> Block<'a> {
     /// A block with one entry. `fields` are names and values in turn.
     pub fn new(id: StreamId, fields: &[&[u8]]) -> Block<'a> {
@@ -69,7 +79,8 @@ impl<'a> Block<'a> {
         let counts = [1, 0, fields.len() as i64 / 2].map(Item::Integer);
         let names = fields.iter().step_by(2).map(|name| Item::of(name));
         listpack::append(&mut items, counts.into_iter().chain(names).chain([Item::Integer(0)]));
-        let mut block = Block { first_id: id, items: Cow::Owned(items), is_changed: true };
+        let origin = Origin::first(id);
+        let mut block = Block { first_id: id, origin, items: Cow::Owned(items), is_changed: true };
         block.write(id, fields, SAME_NAMES);
         block
     }
@@ -78,15 +89,12 @@ impl<'a> Block<'a> {
     pub fn decode(bytes: &'a [u8]) -> Option<(Block<'a>, &'a [u8])> {
         let (first_id, rest) = StreamId::decode(bytes)?;
         let (items, rest) = listpack::split(rest)?;
-        Some((Block { first_id, items: Cow::Borrowed(items), is_changed: false }, rest))
+        Some((Block::of(first_id, items)?, rest))
     }
 
     /// The block with these [items](Block::items). `None` if they are malformed.
     pub fn of(first_id: StreamId, items: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
-        let items = items.into();
-        let (_, rest) = listpack::split(&items)?;
-        let is_whole = rest.is_empty();
-        is_whole.then_some(Block { first_id, items, is_changed: false })
+        Block::of_element(first_id, items).filter(Block::begins_block)
     }
 
     /// The id of the last entry. `None` if a count, a flag, an id or a length in the block is wrong.
@@ -105,7 +113,7 @@ impl<'a> Block<'a> {
         let (mut found, mut last) = ([0; 2], None);
         while let Some(flags) = items.next() {
             let flags = flags.integer()?;
-            let id = self.first_id.plus(items.integer()?, items.integer()?);
+            let id = self.origin.id.plus(items.integer()?, items.integer()?);
             if id < self.first_id || last.is_some_and(|last| id <= last) {
                 return None;
             }
@@ -134,12 +142,12 @@ impl<'a> Block<'a> {
         &self.items
     }
 
-    /// Its listpack if it is new or has changed since it was read. Otherwise nothing.
-    pub(super) fn changed_items(&self) -> &[u8] {
-        if self.is_changed { self.items() } else { &[] }
+    pub(super) fn is_changed(&self) -> bool {
+        self.is_changed
     }
 
     pub fn encode(&self, into: &mut Vec<u8>) {
+        debug_assert!(self.begins_block(), "pieces are joined first");
         self.first_id.encode(into);
         into.extend_from_slice(&self.items);
     }
@@ -150,8 +158,8 @@ impl<'a> Block<'a> {
     }
 
     pub fn into_owned(self) -> Block<'static> {
-        let Block { first_id, items, is_changed } = self;
-        Block { first_id, items: Cow::Owned(items.into_owned()), is_changed }
+        let Block { first_id, origin, items, is_changed } = self;
+        Block { first_id, origin, items: Cow::Owned(items.into_owned()), is_changed }
     }
 
     /// Number of entries, without the deleted ones.
@@ -159,26 +167,35 @@ impl<'a> Block<'a> {
         Items::of(&self.items).number()
     }
 
-    /// Whether Redis would add an entry with these fields to the block.
-    pub fn has_room(&self, fields: &[&[u8]], size: BlockSize) -> bool {
-        let added: usize = fields.iter().map(|text| text.len()).sum();
+    /// Numbers of its live and its deleted entries.
+    fn counts(&self) -> (usize, usize) {
         let mut counts = Items::of(&self.items);
-        let entries = counts.number() + counts.number();
-        self.items.len() + added < size.bytes && entries < size.entries
+        (counts.number(), counts.number())
     }
 
-    /// A copy with memory for an entry with these fields. `None` if the block has no room for it.
-    pub fn copy_with_room(&self, fields: &[&[u8]], size: BlockSize) -> Option<Block<'static>> {
-        self.has_room(fields, size).then(|| {
-            let added: usize = fields.iter().map(|text| text.len() + ITEM_OVERHEAD).sum();
-            let mut items = Vec::with_capacity(self.items.len() + added + 5 * ITEM_OVERHEAD);
-            items.extend_from_slice(&self.items);
-            Block { first_id: self.first_id, items: Cow::Owned(items), is_changed: self.is_changed }
-        })
+    fn set_counts(&mut self, live: usize, deleted: usize) {
+        let mut counts = Items::of(&self.items);
+        counts.pass(1);
+        let position = counts.position();
+        listpack::replace(self.items.to_mut(), position, deleted as i64);
+        listpack::replace(self.items.to_mut(), listpack::HEADER, live as i64);
+    }
+
+    /// Number of entries of the block up to the end of this piece, including the deleted ones.
+    fn entries_so_far(&self) -> usize {
+        let (live, deleted) = self.counts();
+        self.origin.entries.saturating_add(live + deleted)
+    }
+
+    /// Whether Redis would add an entry with these fields to the block that ends with this piece.
+    pub fn has_room(&self, fields: &[&[u8]], size: BlockSize) -> bool {
+        let added: usize = fields.iter().map(|text| text.len()).sum();
+        self.origin.bytes + self.items.len() + added < size.bytes
+            && self.entries_so_far() < size.entries
     }
 
     pub fn summary(&self) -> BlockSummary {
-        BlockSummary { first_id: self.first_id, last_id: self.last_id(), count: self.count() }
+        BlockSummary { first_id: self.origin.id, last_id: self.last_id(), count: self.count() }
     }
 
     /// Adds an entry, whose id is higher than all others.
@@ -200,8 +217,8 @@ impl<'a> Block<'a> {
     fn write(&mut self, id: StreamId, fields: &[&[u8]], flags: i64) {
         let head = [
             flags,
-            id.millis.wrapping_sub(self.first_id.millis) as i64,
-            id.sequence.wrapping_sub(self.first_id.sequence) as i64,
+            id.millis.wrapping_sub(self.origin.id.millis) as i64,
+            id.sequence.wrapping_sub(self.origin.id.sequence) as i64,
         ];
         let pairs = fields.len() / 2;
         let (number, texts, step) = match flags {
@@ -222,17 +239,12 @@ impl<'a> Block<'a> {
         let count = rest.number();
         let names = rest.clone();
         rest.pass(count + 1);
-        Entries { first_id: self.first_id, count, names, rest }
+        Entries { first_id: self.origin.id, count, names, rest }
     }
 
     /// The entries that are not deleted, in order.
     pub fn live_entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.entries().filter(|entry| !entry.is_deleted())
-    }
-
-    /// Number of entries from one id to another, without the deleted ones.
-    pub fn count_between(&self, from: StreamId, to: StreamId) -> usize {
-        self.live_entries().filter(|entry| (from..=to).contains(&entry.id)).count()
     }
 
     /// The id of the last entry, which may be deleted.
@@ -250,17 +262,13 @@ impl<'a> Block<'a> {
         if gone.is_empty() {
             return 0;
         }
-        let mut counts = Items::of(&self.items);
-        let live = counts.number();
-        let position = counts.position();
-        let deleted = counts.number() + gone.len();
+        let (live, deleted) = self.counts();
         let items = self.items.to_mut();
         // From back to front, so that the positions remain valid.
         for (position, flags) in gone.iter().rev() {
             listpack::replace(items, *position, flags | DELETED);
         }
-        listpack::replace(items, position, deleted as i64);
-        listpack::replace(items, listpack::HEADER, live.saturating_sub(gone.len()) as i64);
+        self.set_counts(live.saturating_sub(gone.len()), deleted + gone.len());
         self.is_changed = true;
         gone.len()
     }

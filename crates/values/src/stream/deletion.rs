@@ -8,7 +8,7 @@
 //!             each group has read and acknowledged these: `ACKED` deletes only them
 //! ```
 
-use super::{Block, Groups, Precision, Stream, StreamId, Threshold, Trim};
+use super::{BlockSummary, Groups, Precision, Stream, StreamId, Threshold, Trim};
 
 /// What the deletion of an entry does if groups refer to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,9 +83,9 @@ impl EntryTrimming {
     }
 
     /// Whether entries of the next block may have to be deleted.
-    pub fn concerns(&self, block: &Block<'_>) -> bool {
+    pub fn concerns(&self, block: &BlockSummary) -> bool {
         let is_over = match self.trim.precision {
-            Precision::Blocks { limit: Some(limit) } => self.deleted + block.count() > limit,
+            Precision::Blocks { limit: Some(limit) } => self.deleted + block.count > limit,
             _ => false,
         };
         !is_over && self.is_old(block.first_id)
@@ -93,28 +93,27 @@ impl EntryTrimming {
 }
 
 impl Stream<'_> {
-    /// Trims the block with this first id. All groups must be loaded, with those of their pending
+    /// Trims a wholly loaded block. All groups must be loaded, with those of their pending
     /// entries that are in the block. Returns whether trimming goes on with the next block. `None`
     /// if the groups are malformed.
-    pub fn trim_block(&mut self, first_id: StreamId, trimming: &mut EntryTrimming) -> Option<bool> {
-        let place = self.blocks.binary_search_by_key(&first_id, |block| block.first_id).ok()?;
+    pub fn trim_block(
+        &mut self,
+        block: BlockSummary,
+        trimming: &mut EntryTrimming,
+    ) -> Option<bool> {
         let mut groups = self.take_groups()?;
-        let block = &mut self.blocks[place];
-        let (last_id, mut excess) = (block.last_id(), trimming.excess());
-        let is_whole = block.count() <= excess && trimming.is_old(last_id);
+        let (last_id, mut excess) = (block.last_id, trimming.excess());
+        let is_whole = block.count <= excess && trimming.is_old(last_id);
         // No entry after the last id of a group is acknowledged.
         let is_read = trimming.policy != DeletionPolicy::Acknowledged
             || groups.values().all(|group| group.last_id >= last_id);
-        let deleted = block.delete(|id| {
+        let deleted = self.delete_in_block(block.first_id, |id| {
             let is_deleted = excess > 0
                 && trimming.is_old(id)
                 && trimming.policy.release(&mut groups, id).is_some();
             excess -= usize::from(is_deleted);
             is_deleted
         });
-        if block.count() == 0 {
-            self.blocks.remove(place);
-        }
         self.put_groups(groups);
         trimming.deleted += deleted;
         trimming.remaining -= deleted;
@@ -157,7 +156,7 @@ mod tests {
             && let Some(block) = stream.block_after(previous).filter(|it| trimming.concerns(it))
         {
             previous = block.first_id;
-            if !stream.trim_block(previous, &mut trimming).unwrap() {
+            if !stream.trim_block(block, &mut trimming).unwrap() {
                 break;
             }
         }

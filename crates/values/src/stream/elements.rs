@@ -3,7 +3,7 @@
 //! ```text
 //!  suffix of the key                     value
 //!  0                                     last id, highest deleted id, number of entries …
-//!  1 │ first id                          a block of entries
+//!  1 │ first id                          a piece of a block of entries
 //!  2 │ name of a group                   the group and its generation
 //!  3 │ length │ name │ generation │ id   a pending entry of a group
 //!  3 │ length │ name │ generation │ 0-0 │ 1 │ consumer
@@ -14,10 +14,8 @@
 //!  5, 6, 7                               messages of idempotent producers: see `sent`
 //! ```
 //!
-//! An element contains a block of up to 100 entries. So the index needs 10 bytes of memory for each
-//! block, and a range of entries has few records. `XADD` writes the last block again, which has 2
-//! KiB on average and 4 KiB at most. This costs little: a disk writes at least 4 KiB for any
-//! change, and a batch that adds many entries to a block writes the block once.
+//! A block of up to 100 entries is stored in pieces of some hundred bytes: see `block::pieces`.
+//! `XADD` writes the state and the last piece.
 //!
 //! Each pending entry is an element of its own, because `XACK` removes them in any order, and there
 //! can be as many as there are entries. So is each consumer, because programs often have a new name
@@ -33,6 +31,7 @@
 //! entries, and the thread that removes the elements of deleted collections also removes these.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 
 use super::group::{self, Consumer, Group, Groups, Pending};
 use super::{Block, NotLoaded, Producers, Sent, SentBy, StoredGroups, Stream, StreamId};
@@ -59,6 +58,8 @@ pub const LONGEST_ORDERED_GROUP_NAME: usize =
     LONGEST_GROUP_NAME - 1 - size_of::<i64>() - StreamId::LENGTH;
 /// The suffixes of all groups: from the first one to before the second one.
 pub const GROUP_KEYS: (&[u8], &[u8]) = (&[GROUP], &[PENDING]);
+/// The suffixes of all pieces of blocks, in the same way.
+pub const PIECE_KEYS: (&[u8], &[u8]) = (&[BLOCK], &[GROUP]);
 /// The suffixes of all [removed lists](ElementKey::Removed), in the same way.
 pub const REMOVED_LIST_KEYS: (&[u8], &[u8]) = (&[REMOVED], &[REMOVED + 1]);
 
@@ -96,9 +97,11 @@ impl<'k> PendingList<'k> {
         (from, ElementKey::Pending(self, FIRST_PENDING).suffix())
     }
 
-    fn encode(self) -> Vec<u8> {
-        let length = (self.group.len() as u16).to_be_bytes();
-        [&length[..], self.group, &self.generation.to_be_bytes()[..]].concat()
+    /// A suffix of this kind, in which `rest` follows the list.
+    fn suffix(self, kind: u8, rest: [&[u8]; 4]) -> Vec<u8> {
+        let (length, generation) =
+            ((self.group.len() as u16).to_be_bytes(), self.generation.to_be_bytes());
+        [&[kind][..], &length, self.group, &generation, rest[0], rest[1], rest[2], rest[3]].concat()
     }
 
     /// Reads an encoded list. Also returns the bytes that follow it.
@@ -118,7 +121,7 @@ const FIRST_PENDING: StreamId = StreamId::new(0, 1);
 pub enum ElementKey<'k> {
     /// The ids and counters of the stream. This element always exists.
     State,
-    /// By the first id of the block.
+    /// A piece of a block, by its [first id](Block::first_id).
     Block(StreamId),
     Group(&'k [u8]),
     Pending(PendingList<'k>, StreamId),
@@ -137,19 +140,15 @@ impl<'k> ElementKey<'k> {
             ElementKey::State => vec![STATE],
             ElementKey::Block(first_id) => [&[BLOCK][..], &ordered(first_id)[..]].concat(),
             ElementKey::Group(name) => [&[GROUP][..], name].concat(),
-            ElementKey::Pending(list, id) => {
-                [&[PENDING][..], &list.encode()[..], &ordered(id)[..]].concat()
-            }
+            ElementKey::Pending(list, id) => list.suffix(PENDING, [&ordered(id), &[], &[], &[]]),
             ElementKey::Consumer(list, name) => {
-                let id = ordered(StreamId::MIN);
-                [&[PENDING][..], &list.encode()[..], &id[..], &[CONSUMER], name].concat()
+                list.suffix(PENDING, [&ordered(StreamId::MIN), &[CONSUMER], name, &[]])
             }
             ElementKey::Delivery(list, time, id) => {
                 let (zero, time) = (ordered(StreamId::MIN), (time ^ i64::MIN).to_be_bytes());
-                let parts = [&[PENDING][..], &list.encode()[..], &zero[..], &[DELIVERY]];
-                [&parts.concat()[..], &time[..], &ordered(id)[..]].concat()
+                list.suffix(PENDING, [&zero, &[DELIVERY], &time, &ordered(id)])
             }
-            ElementKey::Removed(list) => [&[REMOVED][..], &list.encode()[..]].concat(),
+            ElementKey::Removed(list) => list.suffix(REMOVED, [&[]; 4]),
             ElementKey::Sent(by, sent) => sent.suffix(by),
         }
     }
@@ -158,6 +157,11 @@ impl<'k> ElementKey<'k> {
     pub fn key_in(self, collection: CollectionId) -> Vec<u8> {
         match self {
             ElementKey::State => collection.key(Part::Stream, &[STATE]),
+            ElementKey::Block(first_id) => {
+                let mut suffix = [BLOCK; 1 + StreamId::LENGTH];
+                suffix[1..].copy_from_slice(&ordered(first_id));
+                collection.key(Part::Stream, &suffix)
+            }
             other => collection.key(Part::Stream, &other.suffix()),
         }
     }
@@ -222,7 +226,7 @@ pub struct PendingElement<'p> {
 
 impl<'p> PendingElement<'p> {
     fn encode(self) -> Vec<u8> {
-        let mut value = Vec::new();
+        let mut value = Vec::with_capacity(2 * size_of::<u64>() + self.consumer.len());
         write_number(&mut value, fold_sign(self.delivered_at));
         write_number(&mut value, fold_sign(self.deliveries));
         value.extend_from_slice(self.consumer);
@@ -243,7 +247,7 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
         (first, 0) => first.unwrap_or_default(),
         (first, _) => first.map_or(consumer.first, |first| first.min(consumer.first)),
     };
-    let mut value = Vec::new();
+    let mut value = Vec::with_capacity(5 * size_of::<u64>());
     write_number(&mut value, fold_sign(consumer.seen_at));
     write_number(&mut value, fold_sign(consumer.active_at.unwrap_or(-1)));
     for number in [pending as u64, first.millis, first.sequence] {
@@ -268,8 +272,7 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     match ElementKey::parse(suffix) {
         Some(ElementKey::State) => Stream::default().read_state(value).is_some(),
         Some(ElementKey::Block(first_id)) => {
-            let block = Block::of(first_id, value);
-            block.is_some_and(|block| block.count() > 0 && block.check().is_some())
+            Block::of_element(first_id, value).is_some_and(|piece| piece.check().is_some())
         }
         Some(ElementKey::Group(_)) => {
             listpack::is_valid(value) && group::decode_alone(value).is_some()
@@ -280,6 +283,18 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
         Some(ElementKey::Sent(by, sent)) => sent.with_value(by, value).is_some(),
         None => false,
     }
+}
+
+/// Whether the element with this suffix may share a record with its neighbors. Only pending
+/// entries do: a command changes several of the other kinds, and each would write a whole record.
+pub fn is_packable(suffix: &[u8]) -> bool {
+    matches!(ElementKey::parse(suffix), Some(ElementKey::Pending(..)))
+}
+
+/// The piece of a block that an element stores. `None` for another element, or a malformed one.
+pub fn piece_of<'v>(suffix: &[u8], value: &'v [u8]) -> Option<Block<'v>> {
+    let ElementKey::Block(first_id) = ElementKey::parse(suffix)? else { return None };
+    Block::of_element(first_id, value)
 }
 
 /// The suffix and the value of an element.
@@ -296,10 +311,7 @@ impl Stream<'static> {
         match ElementKey::parse(suffix)? {
             ElementKey::State => self.read_state(value)?,
             ElementKey::Block(first_id) => {
-                let block = Block::of(first_id, std::mem::take(value))?;
-                self.subtract(&block);
-                let place = self.blocks.partition_point(|other| other.first_id < first_id);
-                self.blocks.insert(place, block);
+                self.insert_piece(Block::of_element(first_id, std::mem::take(value))?);
             }
             ElementKey::Group(name) => {
                 let group = group::decode_alone(value)?;
@@ -338,21 +350,6 @@ impl Stream<'static> {
         let mut stream = Stream::default();
         stream.read_state(value)?;
         Some(stream)
-    }
-
-    /// As [`append`](Stream::append), to the last block, which is not loaded and has room.
-    pub fn append_to(&mut self, block: &mut Block<'_>, id: StreamId, fields: &[&[u8]]) {
-        block.append(id, fields);
-        self.not_loaded.entries += 1;
-        self.last_id = id;
-        self.entries_added = self.entries_added.wrapping_add(1);
-    }
-
-    /// Subtracts a block from those that are not loaded: it was loaded or removed.
-    pub fn subtract(&mut self, block: &Block<'_>) {
-        let NotLoaded { entries, blocks } = &mut self.not_loaded;
-        *entries = entries.saturating_sub(block.count());
-        *blocks = blocks.saturating_sub(1);
     }
 
     fn separate_groups(&mut self) -> Option<&mut Groups> {
@@ -451,7 +448,7 @@ impl Stream<'static> {
             entries_added,
             producers,
             groups: StoredGroups::Separate(Groups::new()),
-            blocks: Vec::new(),
+            blocks: VecDeque::new(),
             not_loaded: NotLoaded { entries, blocks },
         };
         Some(())
@@ -471,7 +468,7 @@ impl Stream<'static> {
 
     /// Calls `put` with all loaded elements.
     pub(super) fn scatter_elements(&self, put: &mut Put<'_>) -> Scattered {
-        let Some(elements) = self.elements_with(Block::items) else { return Scattered::No };
+        let Some(elements) = self.elements_with(|_| true) else { return Scattered::No };
         elements.iter().for_each(|(suffix, value)| put(Part::Stream, suffix, value));
         Scattered::Yes
     }
@@ -479,13 +476,13 @@ impl Stream<'static> {
     /// All loaded elements. Blocks that have not changed since they were read have no value. `None`
     /// if the stream must be one record.
     pub fn loaded_elements(&self) -> Option<Vec<LoadedElement<'_>>> {
-        self.elements_with(Block::changed_items)
+        self.elements_with(Block::is_changed)
     }
 
-    /// All loaded elements. The value of a block is what `items` returns.
+    /// All loaded elements. Only the blocks for which `is_written` is true have values.
     fn elements_with<'s>(
         &'s self,
-        items: fn(&'s Block<'static>) -> &'s [u8],
+        is_written: fn(&Block<'static>) -> bool,
     ) -> Option<Vec<LoadedElement<'s>>> {
         let groups = self.decoded_groups()?;
         let longest = |group: &Group| group.consumers.iter().map(|it| it.name.len()).max();
@@ -493,12 +490,15 @@ impl Stream<'static> {
         if names.any(|length| length > LONGEST_GROUP_NAME) {
             return None;
         }
-        let mut elements = Vec::with_capacity(1 + self.blocks.len());
+        let mut elements = Vec::with_capacity(1 + self.blocks.len() + 3 * groups.len());
         let mut put =
             |key: ElementKey<'_>, value: Cow<'s, [u8]>| elements.push((key.suffix(), value));
         put(ElementKey::State, self.state().into());
         for block in &self.blocks {
-            put(ElementKey::Block(block.first_id), items(block).into());
+            match is_written(block) {
+                true => block.split(|it| put(ElementKey::Block(it.first_id), it.into_element())),
+                false => put(ElementKey::Block(block.first_id), Cow::default()),
+            }
         }
         for (name, group) in groups.iter() {
             put(ElementKey::Group(name), group::encode_alone(group).into());

@@ -206,7 +206,9 @@ fn append(
 /// Encodes a group of a large stream without its consumers and pending entries, but with its
 /// generation.
 pub fn encode_alone(group: &Group) -> Vec<u8> {
-    let mut pack = listpack::empty();
+    // Seven numbers of up to 10 bytes each.
+    let mut pack = Vec::with_capacity(listpack::EMPTY.len() + 70);
+    pack.extend_from_slice(listpack::EMPTY);
     append(&mut pack, group, &[], &BTreeMap::new());
     let numbers = [group.generation as i64, i64::from(group.is_ordered)];
     listpack::append(&mut pack, numbers.map(Item::Integer));

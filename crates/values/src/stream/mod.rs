@@ -21,6 +21,7 @@ mod elements;
 mod exchange;
 mod group;
 mod id;
+mod loaded_pieces;
 mod nodes;
 mod packed_entries;
 mod producers;
@@ -34,12 +35,14 @@ mod trim;
 mod tests;
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 
 pub use self::block::{Block, BlockSize, BlockSummary, Entry};
 pub use self::deletion::{DeletionPolicy, EntryTrimming};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, LoadedElement,
-    PendingElement, PendingList, REMOVED_LIST_KEYS, is_valid_element,
+    PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, is_packable, is_valid_element,
+    piece_of,
 };
 pub use self::group::{Consumer, Group, Groups, Pending};
 pub use self::id::{IdError, StreamId};
@@ -66,8 +69,8 @@ pub struct Stream<'a> {
     /// `None` until an idempotent producer or its settings are used.
     pub producers: Option<Box<Producers>>,
     groups: StoredGroups<'a>,
-    /// No block is empty.
-    blocks: Vec<Block<'a>>,
+    /// The blocks, or the loaded pieces of them. No block is empty, but a piece may be.
+    blocks: VecDeque<Block<'a>>,
     not_loaded: NotLoaded,
 }
 
@@ -79,7 +82,8 @@ enum StoredGroups<'a> {
     Separate(Groups),
 }
 
-/// Numbers of entries and blocks of a large stream that the command has not loaded.
+/// Numbers of entries and blocks of a large stream that the command has not loaded. A block counts
+/// with its first piece.
 #[derive(Clone, Copy, Debug, Default)]
 struct NotLoaded {
     entries: usize,
@@ -129,10 +133,10 @@ impl<'a> Stream<'a> {
         let (added, rest) = rest.split_first_chunk()?;
         let (groups, mut rest) = listpack::split(rest)?;
         let producers = Producers::unpack(&mut rest)?;
-        let mut blocks = Vec::new();
+        let mut blocks = VecDeque::new();
         while !rest.is_empty() {
             let (block, after) = Block::decode(rest)?;
-            blocks.push(block);
+            blocks.push_back(block);
             rest = after;
         }
         let entries_added = u64::from_le_bytes(*added);
@@ -159,22 +163,6 @@ impl<'a> Stream<'a> {
     /// Number of entries.
     pub fn count(&self) -> usize {
         self.not_loaded.entries + self.blocks.iter().map(Block::count).sum::<usize>()
-    }
-
-    /// The block with this first id.
-    pub fn block(&self, first_id: StreamId) -> Option<&Block<'a>> {
-        let place = self.blocks.binary_search_by_key(&first_id, |block| block.first_id).ok()?;
-        self.blocks.get(place)
-    }
-
-    /// The first loaded block whose first id is higher than `id`.
-    pub fn block_after(&self, id: StreamId) -> Option<&Block<'a>> {
-        self.blocks.get(self.blocks.partition_point(|block| block.first_id <= id))
-    }
-
-    /// The first id of the last loaded block.
-    pub fn last_block(&self) -> Option<StreamId> {
-        self.blocks.last().map(|block| block.first_id)
     }
 
     // --- entries ---
@@ -205,9 +193,15 @@ impl<'a> Stream<'a> {
 
     /// As [`append`](Stream::append), with smaller blocks.
     pub fn append_within(&mut self, size: BlockSize, id: StreamId, fields: &[&[u8]]) {
-        match self.blocks.last_mut().filter(|block| block.has_room(fields, size)) {
+        let is_large = matches!(self.groups, StoredGroups::Separate(_));
+        match self.blocks.back_mut().filter(|block| block.has_room(fields, size)) {
+            Some(last) if is_large && !last.piece_has_room(fields) => {
+                let mut piece = last.next_piece(self.last_id.next().unwrap_or(id));
+                piece.append(id, fields);
+                self.blocks.push_back(piece);
+            }
             Some(block) => block.append(id, fields),
-            None => self.blocks.push(Block::new(id, fields)),
+            None => self.blocks.push_back(Block::new(id, fields)),
         }
         self.last_id = id;
         self.entries_added = self.entries_added.wrapping_add(1);
@@ -215,8 +209,8 @@ impl<'a> Stream<'a> {
 
     /// The entries from one id to another, both included.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let first = self.blocks.partition_point(|block| block.first_id <= from).saturating_sub(1);
-        let entries = self.blocks[first..].iter().flat_map(Block::entries);
+        let first = self.place_at(from).unwrap_or(0);
+        let entries = self.blocks.range(first..).flat_map(Block::entries);
         let entries = entries.skip_while(move |entry| entry.id < from);
         entries.take_while(move |entry| entry.id <= to).filter(|entry| !entry.is_deleted())
     }
@@ -224,7 +218,7 @@ impl<'a> Stream<'a> {
     /// As [`range`](Stream::range), beginning with the highest id.
     pub fn range_back(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let end = self.blocks.partition_point(|block| block.first_id <= to);
-        let entries = self.blocks[..end].iter().rev().flat_map(|block| {
+        let entries = self.blocks.range(..end).rev().flat_map(|block| {
             let mut entries: Vec<_> = block.entries().collect();
             entries.reverse();
             entries
@@ -246,16 +240,14 @@ impl<'a> Stream<'a> {
         self.range_back(StreamId::MIN, StreamId::MAX).next()
     }
 
-    /// Deletes the entry with this id, and returns whether there was one.
+    /// Deletes the entry with this id, and returns whether there was one. If no other entry of its
+    /// piece remains, the whole block must be loaded.
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let after = self.blocks.partition_point(|block| block.first_id <= id);
-        let Some(place) = after.checked_sub(1) else { return false };
+        let Some(place) = self.place_at(id) else { return false };
         let is_deleted = self.blocks[place].delete(|other| other == id) > 0;
         if is_deleted {
             self.max_deleted_id = self.max_deleted_id.max(id);
-            if self.blocks[place].count() == 0 {
-                self.blocks.remove(place);
-            }
+            self.remove_if_empty(self.blocks[place].block_id());
         }
         is_deleted
     }
@@ -284,14 +276,14 @@ impl<'a> Stream<'a> {
 
     /// Moves the groups out, until [`put_groups`](Stream::put_groups) moves them back. `None` if
     /// they are malformed.
-    fn take_groups(&mut self) -> Option<Groups> {
+    pub fn take_groups(&mut self) -> Option<Groups> {
         match &mut self.groups {
             StoredGroups::Packed(pack) => group::decode(pack),
             StoredGroups::Separate(groups) => Some(std::mem::take(groups)),
         }
     }
 
-    fn put_groups(&mut self, groups: Groups) {
+    pub fn put_groups(&mut self, groups: Groups) {
         match &mut self.groups {
             StoredGroups::Packed(pack) => *pack = Cow::Owned(group::encode(&groups)),
             StoredGroups::Separate(old) => *old = groups,
@@ -309,16 +301,18 @@ impl<'a> Stream<'a> {
 
     /// Number of blocks, which are the keys of the tree.
     pub fn block_count(&self) -> usize {
-        self.blocks.len() + self.not_loaded.blocks
+        self.blocks.iter().filter(|piece| piece.begins_block()).count() + self.not_loaded.blocks
     }
 
     /// Number of nodes that the tree would have. Estimated if some blocks are not loaded.
     pub fn node_count(&self) -> usize {
-        let nodes = nodes::count(self.blocks.iter().map(|block| block.first_id));
-        nodes + nodes * self.not_loaded.blocks / self.blocks.len().max(1)
+        let mut ids: Vec<StreamId> = self.blocks.iter().map(Block::block_id).collect();
+        ids.dedup();
+        let nodes = nodes::count(ids.iter().copied());
+        nodes + nodes * self.block_count().saturating_sub(ids.len()) / ids.len().max(1)
     }
 
-    fn into_owned(self) -> Stream<'static> {
+    pub fn into_owned(self) -> Stream<'static> {
         Stream {
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
@@ -342,7 +336,7 @@ impl Default for Stream<'_> {
             entries_added: 0,
             producers: None,
             groups: StoredGroups::Packed(Cow::Borrowed(listpack::EMPTY)),
-            blocks: Vec::new(),
+            blocks: VecDeque::new(),
             not_loaded: NotLoaded::default(),
         }
     }
@@ -379,6 +373,7 @@ impl Collection for Stream<'static> {
         for Element { key, mut value } in elements {
             stream.insert(suffix(&key), &mut value)?;
         }
+        stream.join_pieces()?;
         Some(stream)
     }
 }

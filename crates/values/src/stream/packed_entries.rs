@@ -1,6 +1,7 @@
 //! The entries of a stream for `DUMP`, `RESTORE` and exports, in the blocks in which Redis and this
 //! server store them. So entries share the names of their fields, and need little memory.
 
+use std::collections::VecDeque;
 use std::fmt;
 
 use super::block::MOST_ENTRIES;
@@ -18,8 +19,8 @@ pub struct StreamEntries {
 }
 
 impl StreamEntries {
-    pub(super) fn of(blocks: Vec<Block<'static>>) -> StreamEntries {
-        let last_id = blocks.last().map_or(StreamId::MIN, Block::last_id);
+    pub(super) fn of(blocks: VecDeque<Block<'static>>) -> StreamEntries {
+        let last_id = blocks.back().map_or(StreamId::MIN, Block::last_id);
         let stream = Stream { blocks, last_id, ..Stream::default() };
         StreamEntries { stream, has_errors: false }
     }
@@ -62,7 +63,7 @@ impl StreamEntries {
         if block.entries().take(MOST_ENTRIES + 1).count() <= MOST_ENTRIES {
             self.stream.last_id = last;
             if block.count() > 0 {
-                self.stream.blocks.push(block);
+                self.stream.blocks.push_back(block);
             }
             return Some(());
         }

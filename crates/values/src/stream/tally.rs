@@ -16,6 +16,8 @@ pub(crate) struct StreamTally {
     entries: usize,
     blocks: usize,
     last_id: Option<StreamId>,
+    /// The pieces of the last block so far.
+    block: Option<Block<'static>>,
     /// The generation of each group, and whether its pending entries have deliveries.
     groups: BTreeMap<Vec<u8>, (u64, bool)>,
     /// The counters of consumers against their pending entries.
@@ -36,10 +38,7 @@ impl StreamTally {
                 self.state = Some((state.count(), state.block_count()));
             }
             ElementKey::Block(first_id) => {
-                let block = Block::of(first_id, value).ok_or(MALFORMED)?;
-                require(self.last_id < Some(first_id), "its blocks of entries overlap")?;
-                self.last_id = block.live_entries().last().map(|entry| entry.id);
-                (self.entries, self.blocks) = (self.entries + block.count(), self.blocks + 1);
+                self.add_piece(Block::of_element(first_id, value).ok_or(MALFORMED)?)?;
             }
             ElementKey::Group(name) => {
                 let group = group::decode_alone(value).ok_or(MALFORMED)?;
@@ -79,6 +78,23 @@ impl StreamTally {
         Ok(())
     }
 
+    fn add_piece(&mut self, piece: Block<'_>) -> Result<(), Contradiction> {
+        require(self.last_id < Some(piece.first_id), "its blocks of entries overlap")?;
+        self.last_id = piece.live_entries().last().map(|entry| entry.id).or(self.last_id);
+        self.entries += piece.count();
+        if !piece.begins_block() {
+            let joined = self.block.as_mut().and_then(|block| block.join(&piece));
+            return joined.ok_or("a piece of a block of entries is missing");
+        }
+        self.check_block()?;
+        (self.block, self.blocks) = (Some(piece.into_owned()), self.blocks + 1);
+        Ok(())
+    }
+
+    fn check_block(&self) -> Result<(), Contradiction> {
+        require(self.block.as_ref().is_none_or(|block| block.count() > 0), "it has an empty block")
+    }
+
     /// Whether the list belongs to a group that exists.
     fn is_current(&self, list: PendingList<'_>) -> bool {
         self.groups.get(list.group).is_some_and(|(generation, _)| *generation == list.generation)
@@ -87,6 +103,7 @@ impl StreamTally {
     pub(crate) fn finish(self) -> Result<(), Contradiction> {
         let has_all = self.state.ok_or("its counters are missing")? == (self.entries, self.blocks);
         require(has_all, "its length differs from the number of its entries")?;
+        self.check_block()?;
         require(self.unowned.is_empty(), "it has pending entries of no group")?;
         require(self.messages.is_even(), "the messages of its producers and their indexes differ")?;
         require(self.owners.is_even(), "its consumers and its pending entries differ")?;

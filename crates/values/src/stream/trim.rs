@@ -20,14 +20,22 @@ impl Trim {
         matches!(self.threshold, Threshold::Length(length) if count <= length)
     }
 
-    /// Whether this is certain to remove nothing from a stream with this first block and `count`
+    /// Whether this is certain not to remove the whole first block of a stream with `count`
     /// entries. The block may have got more entries since its summary was made.
-    pub fn keeps(self, first: BlockSummary, count: usize) -> bool {
-        match (self.threshold, self.precision) {
-            (Threshold::Length(length), Precision::Exact) => count <= length,
-            (Threshold::Length(length), _) => count.saturating_sub(first.count) < length,
-            (Threshold::Id(id), Precision::Exact) => first.first_id >= id,
-            (Threshold::Id(id), _) => first.last_id >= id,
+    pub fn keeps_block(self, first: BlockSummary, count: usize) -> bool {
+        match self.threshold {
+            Threshold::Length(length) => count.saturating_sub(first.count) < length,
+            Threshold::Id(id) => first.last_id >= id,
+        }
+    }
+
+    /// Whether exact trimming keeps an entry of a piece. `remaining` counts the entries from this
+    /// piece on, and afterwards those from the next one on.
+    pub fn keeps_entry_of(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
+        *remaining = remaining.saturating_sub(piece.count());
+        match self.threshold {
+            Threshold::Length(length) => *remaining < length,
+            Threshold::Id(id) => piece.live_entries().any(|entry| entry.id >= id),
         }
     }
 }
@@ -63,13 +71,13 @@ impl Trimming {
         Trimming { trim, removed: 0, remaining: stream.count() }
     }
 
-    /// Whether the next block is removed. Must not be called again once a block remains.
-    pub fn removes(&mut self, block: &Block<'_>) -> bool {
-        let entries = block.count();
+    /// Whether the next block is removed.
+    fn removes(&mut self, block: &BlockSummary) -> bool {
+        let entries = block.count;
         let rest = self.remaining.saturating_sub(entries);
         let is_gone = match self.trim.threshold {
             Threshold::Length(length) => self.remaining > length && rest >= length,
-            Threshold::Id(id) => block.last_id() < id,
+            Threshold::Id(id) => block.last_id < id,
         };
         let is_over = match self.trim.precision {
             Precision::Blocks { limit: Some(limit) } => self.removed + entries > limit,
@@ -94,8 +102,7 @@ impl Stream<'_> {
     /// Trims the stream after `trimming` has removed its first blocks. Returns the number of all
     /// removed entries.
     pub fn continue_trimming(&mut self, mut trimming: Trimming) -> usize {
-        let blocks = self.blocks.iter().take_while(|block| trimming.removes(block)).count();
-        self.blocks.drain(..blocks);
+        while self.trim_whole_block(&mut trimming) {}
         let Trimming { trim, mut removed, remaining } = trimming;
         if trim.precision == Precision::Exact {
             removed += self.trim_first_block(trim.threshold, remaining);
@@ -103,22 +110,23 @@ impl Stream<'_> {
         removed
     }
 
-    fn trim_first_block(&mut self, threshold: Threshold, remaining: usize) -> usize {
-        let Some(block) = self.blocks.first_mut() else { return 0 };
-        let removed = match threshold {
-            Threshold::Id(id) => block.delete(|other| other < id),
+    /// Removes the first block if `trimming` removes it as a whole, and returns whether it did.
+    pub fn trim_whole_block(&mut self, trimming: &mut Trimming) -> bool {
+        let removed = self.block_after(StreamId::MIN).filter(|block| trimming.removes(block));
+        let Some(block) = removed else { return false };
+        self.remove_block(block.first_id);
+        true
+    }
+
+    fn trim_first_block(&mut self, threshold: Threshold, mut remaining: usize) -> usize {
+        let Some(block_id) = self.blocks.front().map(Block::block_id) else { return 0 };
+        self.delete_in_block(block_id, |id| match threshold {
+            Threshold::Id(first) => id < first,
             Threshold::Length(length) => {
-                let mut excess = remaining.saturating_sub(length);
-                block.delete(|_| {
-                    let is_gone = excess > 0;
-                    excess = excess.saturating_sub(1);
-                    is_gone
-                })
+                let is_gone = remaining > length;
+                remaining -= usize::from(is_gone);
+                is_gone
             }
-        };
-        if block.count() == 0 {
-            self.blocks.remove(0);
-        }
-        removed
+        })
     }
 }

@@ -129,7 +129,7 @@ impl Claimant {
         let mut found = at.cx.stream(at.key).open()?.ok_or_else(missing)?;
         found.load(at.cx, Needed::Consumer(at.name, name))?;
         found.load(at.cx, pending)?;
-        let (mut others, now) = (found.groups()?, at.cx.beginning().time);
+        let (mut others, now) = (found.take_groups()?, at.cx.beginning().time);
         let mut group = others.remove(at.name).ok_or_else(missing)?;
         let (consumer, event) = enter(&mut group, name, now);
         let is_changed = event.is_some() | note_seen(&mut group, consumer, now);
@@ -178,6 +178,6 @@ impl Claimant {
             return Ok(());
         }
         self.others.insert(at.name.to_vec(), self.group);
-        at.save(self.found, &self.others, self.event)
+        at.save(self.found, self.others, self.event)
     }
 }

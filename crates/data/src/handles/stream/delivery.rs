@@ -28,21 +28,14 @@ impl OpenStream {
         if wanted == Wanted::New && last_id >= self.value.last_id {
             return Ok(());
         }
-        self.value.set_groups(groups);
-        let mut range = PendingRange { from, ..PendingRange::ALL };
+        self.value.put_groups(std::mem::take(groups));
         if wanted == Wanted::New {
-            // What groups have read is counted from the first entry on.
-            self.load_first(cx, 1)?;
-            self.load_range(cx, EntryRange::starting_at(from, count))?;
-            let entries = self.value.range(from, StreamId::MAX).take(count);
-            let Some(last) = entries.last() else { return Ok(()) };
-            // They may be pending already: `XGROUP SETID` can lower the last id.
-            range.to = last.id;
+            self.load_new(cx, group, from, count)?;
         } else {
-            (range.consumer, range.count) = (Some(consumer), count);
+            let range = PendingRange { from, count, consumer: Some(consumer), ..PendingRange::ALL };
+            self.load_pending(cx, group, &range)?;
         }
-        self.load_pending(cx, group, &range)?;
-        *groups = self.groups()?;
+        *groups = self.take_groups()?;
         if wanted != Wanted::New
             && let Some(group) = groups.get(group)
         {
@@ -50,6 +43,30 @@ impl OpenStream {
             ids.try_for_each(|id| self.load_entry(cx, id))?;
         }
         Ok(())
+    }
+
+    /// Loads up to `count` entries from the first id that a group has not read.
+    fn load_new(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        from: StreamId,
+        count: usize,
+    ) -> CommandResult {
+        self.load_range(cx, EntryRange::starting_at(from, count))?;
+        // The count of read entries depends on the first entry, unless the group has passed it.
+        if self.value.first().is_none_or(|entry| entry.id >= from) {
+            self.load_first(cx)?;
+        }
+        let ids = self.value.range(from, StreamId::MAX).take(count).map(|entry| entry.id);
+        // They may be pending already: `XGROUP SETID` can lower the last id.
+        match ids.enumerate().last() {
+            None => Ok(()),
+            Some((0, only)) => self.load_pending_ids(cx, group, &[only]),
+            Some((_, to)) => {
+                self.load_pending(cx, group, &PendingRange { from, to, ..PendingRange::ALL })
+            }
+        }
     }
 
     /// Loads the entries that a consumer may claim, and adds them to `groups`. Returns whether the

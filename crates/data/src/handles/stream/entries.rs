@@ -1,183 +1,187 @@
-//! Loads and trims the entries of a stream, which are stored in blocks.
+//! Loads the entries of a stream, which are stored in pieces of blocks.
 
-use aryavarth_values::elements::{Element, Part};
 use aryavarth_values::list::End;
-use aryavarth_values::stream::{
-    Block, DeletionPolicy, ElementKey, EntryTrimming, StreamId, Trim, Trimming,
-};
+use aryavarth_values::stream::{Block, ElementKey, StreamId};
 
-use super::open::Large;
-use super::{EntryRange, OpenStream, PendingRange};
+use super::stored_pieces::{PIECES_OF_BLOCK, cache_last, cached_last, each_piece};
+use super::{EntryRange, OpenStream};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// The block after a suffix, or the one before it with [`End::Right`], and its first id. `None` if that
-/// neighbor is not a block.
-pub(super) fn next_block(
-    elements: &mut Elements<'_, '_, '_>,
-    suffix: &[u8],
-    end: End,
-) -> Result<Option<(StreamId, Element)>, CommandError> {
-    let Some(element) = elements.neighbor(Part::Stream, suffix, end)? else { return Ok(None) };
-    Ok(match ElementKey::parse(element.suffix()) {
-        Some(ElementKey::Block(first_id)) => Some((first_id, element)),
-        _ => None,
-    })
-}
+/// Typical number of entries of a piece, and the most pieces that a range reads in its first step.
+const ENTRIES_OF_PIECE: usize = 3;
+const MOST_EXPECTED: usize = 64;
 
 impl OpenStream {
-    /// Loads the block after a suffix, or the one before it with [`End::Right`]. Returns its first
-    /// id.
-    fn load_next(
+    /// As [`each_piece`], which has no pieces if the stream is small.
+    pub(super) fn each_piece(
         &mut self,
         cx: &mut Context<'_, '_>,
-        suffix: &[u8],
-        end: End,
-    ) -> Result<Option<StreamId>, CommandError> {
-        let Some(id) = self.id() else { return Ok(None) };
-        let mut elements = Elements::of_stream(cx, id);
-        let Some((first_id, element)) = next_block(&mut elements, suffix, end)? else {
-            return Ok(None);
-        };
-        self.insert(element)?;
-        Ok(Some(first_id))
-    }
-
-    /// Loads the first blocks.
-    pub(super) fn load_first(&mut self, cx: &mut Context<'_, '_>, blocks: usize) -> CommandResult {
-        let mut suffix = ElementKey::State.suffix();
-        for _ in 0..blocks {
-            let Some(first_id) = self.load_next(cx, &suffix, End::Left)? else { break };
-            suffix = ElementKey::Block(first_id).suffix();
-        }
-        Ok(())
-    }
-
-    /// Loads the last block.
-    pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        start: (StreamId, End),
+        expected: usize,
+        mut take: impl FnMut(&mut OpenStream, Block<'_>) -> bool,
+    ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        if let Some((millis, sequence)) = Elements::of_stream(cx, id).cached_ends() {
-            let last = StreamId { millis, sequence };
-            self.load_element(cx, ElementKey::Block(last))?;
-            if self.value.block(last).is_some() {
-                return Ok(());
-            }
+        each_piece(&mut Elements::of_stream(cx, id), start, expected, |piece| take(self, piece))
+    }
+
+    /// Loads the piece with this first id. `None` if it does not exist.
+    fn load_piece(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        first_id: StreamId,
+    ) -> Result<Option<&Block<'static>>, CommandError> {
+        self.load_element(cx, ElementKey::Block(first_id))?;
+        Ok(self.value.piece_at(first_id).filter(|piece| piece.first_id == first_id))
+    }
+
+    /// Loads the last piece that does not begin after `id`.
+    pub(super) fn load_piece_at(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        id: StreamId,
+    ) -> CommandResult {
+        let Some(collection) = self.id() else { return Ok(()) };
+        let last = cached_last(&mut Elements::of_stream(cx, collection));
+        if let Some(last) = last.filter(|last| *last <= id)
+            && self.load_piece(cx, last)?.is_some()
+        {
+            return Ok(());
         }
-        self.load_entry(cx, StreamId::MAX)
+        self.each_piece(cx, (id, End::Right), 1, |stream, piece| {
+            stream.insert_piece(piece);
+            false
+        })
     }
 
-    /// Caches which block is the last one. Call it after an entry was added to the loaded last
-    /// block.
+    /// Loads the piece with the first entry. Called before the command deletes entries.
+    pub(super) fn load_first(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        let Some(id) = self.id() else { return Ok(()) };
+        // A summary takes time to compute, and only a writer needs it anyway.
+        if !cx.spec.may_write() {
+            return self.load_range(cx, EntryRange::starting_at(StreamId::MIN, 1));
+        }
+        let cached = Elements::of_stream(cx, id).summary()?.first_piece;
+        if let Some(cached) = cached
+            && self.load_piece(cx, cached)?.is_some_and(|piece| piece.count() > 0)
+        {
+            return Ok(());
+        }
+        let (start, mut first) = (cached.and_then(StreamId::next).unwrap_or_default(), None);
+        self.each_piece(cx, (start, End::Left), 1, |stream, piece| {
+            if piece.count() > 0 {
+                first = Some(piece.first_id);
+                stream.insert_piece(piece);
+            }
+            first.is_none()
+        })?;
+        Elements::of_stream(cx, id).update_summary(|summary| summary.first_piece = first)
+    }
+
+    /// Loads the piece with the last entry, and those after it.
+    pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        let first = EntryRange::starting_at(StreamId::MIN, 1);
+        self.load_range(cx, EntryRange { end: End::Right, ..first })
+    }
+
+    /// Caches which piece is the last one. Called after an entry was added.
     pub(super) fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
-        let (Some(id), Some(last)) = (self.id(), self.value.last_block()) else { return Ok(()) };
-        let ends = Some((last.millis, last.sequence));
-        let mut elements = Elements::of_stream(cx, id);
-        if elements.cached_ends() == ends { Ok(()) } else { elements.cache_ends(ends) }
+        match (self.id(), self.value.piece_at(StreamId::MAX)) {
+            (Some(id), Some(last)) => cache_last(&mut Elements::of_stream(cx, id), last.first_id),
+            _ => Ok(()),
+        }
     }
 
-    /// Loads the block that has the entry with this id, if there is one.
+    /// Loads all pieces of `count` blocks, from the first block that does not begin before `from`.
+    pub(super) fn load_blocks(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        from: StreamId,
+        count: usize,
+    ) -> CommandResult {
+        let mut begun = 0;
+        self.each_piece(cx, (from, End::Left), PIECES_OF_BLOCK, |stream, piece| {
+            begun += usize::from(piece.begins_block());
+            if (1..=count).contains(&begun) {
+                stream.insert_piece(piece);
+            }
+            begun <= count
+        })
+    }
+
+    /// Loads the piece that has the entry with this id, if there is one.
     pub(super) fn load_entry(&mut self, cx: &mut Context<'_, '_>, id: StreamId) -> CommandResult {
         if self.is_large() && self.value.entry(id).is_none() {
-            self.load_next(cx, &ElementKey::Block(id).behind(), End::Right)?;
+            self.load_piece_at(cx, id)?;
         }
         Ok(())
     }
 
-    /// Loads the blocks that have the entries of a range.
+    /// Loads entries that will be deleted, and all pieces of the blocks that may become empty.
+    pub(super) fn load_deleted(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        ids: &[StreamId],
+    ) -> CommandResult {
+        let (Some(collection), Some(lowest)) = (self.id(), ids.iter().min()) else { return Ok(()) };
+        Elements::of_stream(cx, collection).update_summary(|summary| {
+            summary.first_block.take_if(|first| *lowest <= first.last_id);
+        })?;
+        let mut ids = ids.to_vec();
+        ids.sort_unstable();
+        let mut whole = None;
+        for id in &ids {
+            self.load_entry(cx, *id)?;
+            let Some(piece) = self.value.piece_at(*id) else { continue };
+            let block_id = piece.block_id();
+            if whole != Some(block_id)
+                && piece.live_entries().all(|entry| ids.binary_search(&entry.id).is_ok())
+            {
+                self.load_blocks(cx, block_id, 1)?;
+                whole = Some(block_id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the pieces that have the entries of a range.
     pub(super) fn load_range(
         &mut self,
         cx: &mut Context<'_, '_>,
-        EntryRange { from, to, count, end }: EntryRange,
+        range: EntryRange,
     ) -> CommandResult {
-        let start = if end == End::Left { from } else { to };
-        // This block begins before `start`, and may contain it.
-        let mut block = self.load_next(cx, &ElementKey::Block(start).behind(), End::Right)?;
-        if block.is_none() && end == End::Left {
-            block = self.load_next(cx, &ElementKey::State.suffix(), end)?;
+        let mut rest = EntryRange { to: range.to.min(self.value.last_id), ..range };
+        if !self.is_large() || rest.from > rest.to {
+            return Ok(());
         }
-        let mut missing = count;
-        while let Some(first_id) = block {
-            let found = self.value.block(first_id).map_or(0, |block| block.count_between(from, to));
-            missing = missing.saturating_sub(found);
-            let is_last = if end == End::Left { first_id >= to } else { first_id <= from };
-            if missing == 0 || is_last {
-                break;
-            }
-            block = self.load_next(cx, &ElementKey::Block(first_id).suffix(), end)?;
+        let mut start = if rest.end == End::Left { rest.from } else { rest.to };
+        if rest.end == End::Left && start > StreamId::MIN {
+            self.load_piece_at(cx, start)?;
+            let goes_on = self.value.piece_at(start).is_none_or(|piece| pass(&mut rest, piece));
+            let Some(next) = start.next().filter(|_| goes_on) else { return Ok(()) };
+            start = next;
         }
-        Ok(())
+        let expected = rest.count.div_ceil(ENTRIES_OF_PIECE).min(MOST_EXPECTED);
+        self.each_piece(cx, (start, rest.end), expected, |stream, piece| {
+            let goes_on = pass(&mut rest, &piece);
+            stream.insert_piece(piece);
+            goes_on
+        })
     }
+}
 
-    /// Removes entries, and returns how many. Loads what it needs.
-    pub(super) fn trim(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        trim: Option<Trim>,
-        policy: DeletionPolicy,
-    ) -> Result<usize, CommandError> {
-        let Some(trim) = trim else { return Ok(0) };
-        if let Some(unchanged) = &mut self.unchanged {
-            unchanged.trimming = Some(policy);
-        }
-        if policy != DeletionPolicy::KeepReferences {
-            return self.trim_entries(cx, EntryTrimming::new(trim, policy, &self.value));
-        }
-        let mut trimming = Trimming::new(trim, &self.value);
-        self.trim_stored(cx, &mut trimming)?;
-        Ok(self.value.continue_trimming(trimming))
+/// Subtracts the entries of a piece from a range. Returns whether the range needs the next piece.
+fn pass(range: &mut EntryRange, piece: &Block<'_>) -> bool {
+    let mut last = None;
+    for entry in piece.live_entries() {
+        let is_wanted = (range.from..=range.to).contains(&entry.id);
+        range.count = range.count.saturating_sub(usize::from(is_wanted));
+        last = Some(entry.id);
     }
-
-    /// Removes whole blocks of a large stream, and loads the first one that remains. There may be
-    /// many, so only the keys of the removed ones stay in memory.
-    fn trim_stored(&mut self, cx: &mut Context<'_, '_>, trimming: &mut Trimming) -> CommandResult {
-        let Some(Large { id, loaded, .. }) = &mut self.large else { return Ok(()) };
-        let mut suffix = ElementKey::State.suffix();
-        loop {
-            let mut elements = Elements::of_stream(cx, *id);
-            let Some((first_id, element)) = next_block(&mut elements, &suffix, End::Left)? else {
-                return Ok(());
-            };
-            // `XADD` has loaded the last block, and may have changed it.
-            if self.value.block(first_id).is_some() {
-                return Ok(());
-            }
-            let block = Block::of(first_id, &element.value).ok_or(MALFORMED)?;
-            if !trimming.removes(&block) {
-                return self.insert(element);
-            }
-            self.value.subtract(&block);
-            suffix = element.suffix().to_vec();
-            loaded.insert(suffix.clone(), Vec::new());
-        }
-    }
-
-    /// Removes entries one by one, and returns how many. Loads the blocks that contain them, and
-    /// all groups.
-    fn trim_entries(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        mut trimming: EntryTrimming,
-    ) -> Result<usize, CommandError> {
-        let mut previous = StreamId::MIN;
-        while !trimming.is_finished() {
-            self.load_next(cx, &ElementKey::Block(previous).suffix(), End::Left)?;
-            // It was loaded before if the stream is small, or if `XADD` has changed it.
-            let block = self.value.block_after(previous);
-            let Some(block) = block.filter(|block| trimming.concerns(block)) else { break };
-            let (first_id, last_id) = (block.first_id, block.last_id());
-            if previous == StreamId::MIN {
-                self.load_groups(cx)?;
-            }
-            let range = PendingRange { from: first_id, to: last_id, ..PendingRange::ALL };
-            let groups = self.value.group_names();
-            groups.iter().try_for_each(|group| self.load_pending(cx, group, &range))?;
-            if !self.value.trim_block(first_id, &mut trimming).ok_or(MALFORMED)? {
-                break;
-            }
-            previous = first_id;
-        }
-        Ok(trimming.deleted())
-    }
+    let has_more = match range.end {
+        End::Left => last.unwrap_or(piece.first_id) < range.to,
+        End::Right => piece.first_id > range.from,
+    };
+    has_more && range.count > 0
 }

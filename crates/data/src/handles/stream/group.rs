@@ -42,7 +42,7 @@ impl GroupAt<'_, '_, '_> {
         }
         let group = Group { last_id, entries_read, generation: random(), ..Group::default() };
         groups.insert(self.name.to_vec(), group);
-        self.save(found, &groups, Some("xgroup-create"))
+        self.save(found, groups, Some("xgroup-create"))
     }
 
     /// Sets the id after which the group reads. The arguments are as in [`create`](GroupAt::create),
@@ -55,7 +55,7 @@ impl GroupAt<'_, '_, '_> {
         let (found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
         let group = self.among(&mut groups)?;
         (group.last_id, group.entries_read) = (last_id(found.value.last_id)?, entries_read);
-        self.save(found, &groups, Some("xgroup-setid"))
+        self.save(found, groups, Some("xgroup-setid"))
     }
 
     /// Removes the group. Returns whether it existed.
@@ -74,7 +74,7 @@ impl GroupAt<'_, '_, '_> {
             self.open(Needed::Consumer(self.name, consumer), Missing::Leave)?;
         let (_, event) = enter(self.among(&mut groups)?, consumer, self.cx.beginning().time);
         if event.is_some() {
-            self.save(found, &groups, event)?;
+            self.save(found, groups, event)?;
         }
         Ok(event.is_some())
     }
@@ -84,6 +84,7 @@ impl GroupAt<'_, '_, '_> {
     pub fn remove_consumer(&mut self, consumer: &[u8]) -> Result<usize, CommandError> {
         let (mut found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
         self.among(&mut groups)?;
+        found.value.put_groups(groups);
         let pending = found.remove_consumer(self.cx, self.name, consumer)?;
         if pending.is_some() {
             found.save(self.cx, self.key, Some("xgroup-delconsumer"))?;
@@ -99,16 +100,16 @@ impl GroupAt<'_, '_, '_> {
         let Some(mut found) = self.cx.stream(self.key).open()? else { return Ok(0) };
         let ids = ids();
         found.load_pending_ids(self.cx, self.name, ids.as_deref().unwrap_or_default())?;
-        let mut groups = found.groups()?;
+        let mut groups = found.take_groups()?;
         let Some(group) = groups.get_mut(self.name) else { return Ok(0) };
         let acknowledged = ids?.iter().filter(|id| group.pending.remove(*id).is_some()).count();
         if acknowledged > 0 && !planted::acknowledgment_is_lost() {
-            self.save(found, &groups, None)?;
+            self.save(found, groups, None)?;
         }
         Ok(acknowledged)
     }
 
-    /// The stream, and a copy of its groups with the needed part.
+    /// The stream, and its [taken](OpenStream::take_groups) groups with the needed part.
     fn open(
         &mut self,
         needed: Needed<'_>,
@@ -119,7 +120,7 @@ impl GroupAt<'_, '_, '_> {
             found => found.unwrap_or_default(),
         };
         found.load(self.cx, needed)?;
-        let groups = found.groups()?;
+        let groups = found.take_groups()?;
         Ok((found, groups))
     }
 
@@ -130,10 +131,10 @@ impl GroupAt<'_, '_, '_> {
     pub(super) fn save(
         &mut self,
         mut found: OpenStream,
-        groups: &Groups,
+        groups: Groups,
         event: Option<&'static str>,
     ) -> CommandResult {
-        found.value.set_groups(groups);
+        found.value.put_groups(groups);
         found.save(self.cx, self.key, event)
     }
 }

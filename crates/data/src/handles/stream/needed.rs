@@ -45,7 +45,8 @@ pub enum Needed<'n> {
     /// Also needed for an [`Extent`](aryavarth_values::stream::Extent), which computes the lag.
     FirstEntry,
     LastEntry,
-    Entries(&'n [StreamId]),
+    /// Entries that the command may delete.
+    Deleted(&'n [StreamId]),
     Range(EntryRange),
     /// The first entry, and enough others to estimate `radix-tree-nodes`.
     RadixTree,
@@ -76,11 +77,11 @@ impl OpenStream {
     #[inline]
     pub fn load(&mut self, cx: &mut Context<'_, '_>, needed: Needed<'_>) -> CommandResult {
         match needed {
-            Needed::FirstEntry => self.load_first(cx, 1),
+            Needed::FirstEntry => self.load_first(cx),
             Needed::LastEntry => self.load_last(cx),
-            Needed::Entries(ids) => ids.iter().try_for_each(|id| self.load_entry(cx, *id)),
+            Needed::Deleted(ids) => self.load_deleted(cx, ids),
             Needed::Range(range) => self.load_range(cx, range),
-            Needed::RadixTree => self.load_first(cx, SAMPLE),
+            Needed::RadixTree => self.load_blocks(cx, StreamId::MIN, SAMPLE),
             Needed::Group(group) => self.load_group(cx, group),
             Needed::MessageTotals(now) => count_messages(self, cx, now),
             Needed::Groups => self.load_groups(cx),

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth::UnixMillis;
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::elements::{CollectionId, Element, Part};
-use aryavarth_values::stream::{DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
+use aryavarth_values::stream::{Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
 use aryavarth_values::types::Stored;
 
+use super::stored_pieces::{cache_last, cached_last};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::{self, Change};
@@ -68,36 +69,62 @@ impl Large {
     }
 }
 
+/// A large stream of which only the state is loaded.
+pub(super) fn read_state(
+    cx: &mut Context<'_, '_>,
+    id: CollectionId,
+) -> Result<Stream<'static>, CommandError> {
+    let key = ElementKey::State.key_in(id);
+    Elements::of_stream(cx, id).read(&key, Stream::of_state)?.flatten().ok_or(MALFORMED)
+}
+
+/// Corrects the cached last piece after a write, which may have split that piece.
+fn follow_split(
+    elements: &mut Elements<'_, '_, '_>,
+    written: &[LoadedElement<'_>],
+) -> CommandResult {
+    let last = written.iter().rev().find_map(|(suffix, _)| match ElementKey::parse(suffix) {
+        Some(ElementKey::Block(first_id)) => Some(first_id),
+        _ => None,
+    });
+    match last.zip(cached_last(elements)) {
+        Some((last, cached)) if last > cached => cache_last(elements, last),
+        _ => Ok(()),
+    }
+}
+
 impl OpenStream {
     pub(super) fn of_found(
         cx: &mut Context<'_, '_>,
         found: Found<Stored<Stream<'static>>>,
     ) -> Result<Option<OpenStream>, CommandError> {
-        let mut found = match found {
+        let found = match found {
             Found::Missing => return Ok(None),
             Found::Small(Stored { value, expires_at }) => {
                 OpenStream { value, expires_at, ..OpenStream::default() }
             }
-            Found::Large(root) => OpenStream::of_root(cx, root)?,
+            Found::Large(root) => OpenStream::of_state(root, read_state(cx, root.id)?),
         };
-        found.exists = true;
-        if changes::are_wanted(cx) {
-            found.unchanged =
-                Some(Box::new(Loaded { stream: found.value.clone(), trimming: None }));
-        }
-        Ok(Some(found))
+        Ok(Some(found.for_change(cx)))
     }
 
-    pub(super) fn of_root(
-        cx: &mut Context<'_, '_>,
-        root: Root,
-    ) -> Result<OpenStream, CommandError> {
+    /// A large stream with its [state](read_state), only for reading.
+    pub(super) fn of_state(root: Root, value: Stream<'static>) -> OpenStream {
         let Root { id, expires_at, .. } = root;
         let large = Some(Large { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
-        let mut stream = OpenStream { expires_at, large, ..OpenStream::default() };
-        stream.load_element(cx, ElementKey::State)?;
-        let is_found = stream.large.as_ref().is_some_and(|large| !large.loaded.is_empty());
-        if is_found { Ok(stream) } else { Err(MALFORMED) }
+        OpenStream { value, expires_at, large, ..OpenStream::default() }
+    }
+
+    /// Remembers a stored stream as it is, so that it can be changed and saved.
+    pub(super) fn for_change(mut self, cx: &Context<'_, '_>) -> OpenStream {
+        self.exists = true;
+        if let Some(large) = &mut self.large {
+            large.loaded.insert(ElementKey::State.suffix(), self.value.state());
+        }
+        if changes::are_wanted(cx) {
+            self.unchanged = Some(Box::new(Loaded { stream: self.value.clone(), trimming: None }));
+        }
+        self
     }
 
     /// Whether each element of the stream is a record.
@@ -150,6 +177,24 @@ impl OpenStream {
         Ok(())
     }
 
+    /// As [`insert`](OpenStream::insert), for a piece of a block.
+    pub(super) fn insert_piece(&mut self, piece: Block<'_>) {
+        let Some(large) = &mut self.large else { return };
+        if large.loaded.insert(ElementKey::Block(piece.first_id).suffix(), Vec::new()).is_none() {
+            let piece = piece.into_owned();
+            if let Some(unchanged) = &mut self.unchanged {
+                unchanged.stream.insert_piece(piece.clone());
+            }
+            self.value.insert_piece(piece);
+        }
+    }
+
+    /// Moves the loaded groups out. [`Stream::put_groups`] must move them back before the stream is
+    /// saved, or more of them is loaded.
+    pub fn take_groups(&mut self) -> Result<Groups, CommandError> {
+        self.value.take_groups().ok_or(MALFORMED)
+    }
+
     /// A copy of the loaded groups. [`Stream::set_groups`] takes the changed copy back.
     pub fn groups(&self) -> Result<Groups, CommandError> {
         super::decode_groups(&self.value)
@@ -189,11 +234,12 @@ impl OpenStream {
                     &large.difference(&new),
                 )?;
                 cx.note_change(key, id, event);
-                return Ok(());
+                return follow_split(&mut Elements::of_stream(cx, id), &new);
             }
             // A name is too long for the key of an element.
             let all = Elements::of_stream(cx, id).between(Part::Stream, &[], None)?;
             all.into_iter().try_for_each(|element| self.insert(element))?;
+            self.value.join_pieces().ok_or(MALFORMED)?;
         }
         cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())
     }

@@ -153,7 +153,7 @@ fn hold<'a>(
     };
     let mut found = cx.stream(key).open()?.ok_or_else(missing)?;
     found.load(cx, Needed::Consumer(group, consumer))?;
-    let groups = found.groups()?;
+    let groups = found.take_groups()?;
     if !groups.contains_key(group) {
         return Err(missing());
     }
@@ -164,7 +164,7 @@ fn hold<'a>(
 fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResult {
     streams.retain(|held| held.is_changed);
     for held in &mut streams {
-        held.found.value.set_groups(&held.groups);
+        held.found.value.put_groups(std::mem::take(&mut held.groups));
     }
     if streams.len() > 1 {
         cx.limits()

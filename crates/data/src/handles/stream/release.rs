@@ -40,7 +40,7 @@ impl GroupAt<'_, '_, '_> {
         let mut groups = found.groups()?;
         let group = groups.get_mut(name).ok_or_else(|| no_group(key, name))?;
         let Release { mut ids, deliveries, is_forced } = release?;
-        found.load(self.cx, Needed::Entries(&ids))?;
+        ids.iter().try_for_each(|id| found.load_entry(self.cx, *id))?;
         ids.retain(|id| {
             let before = match group.pending.get(id) {
                 Some(pending) => pending.deliveries,
@@ -56,7 +56,7 @@ impl GroupAt<'_, '_, '_> {
             true
         });
         if !ids.is_empty() {
-            self.save(found, &groups, None)?;
+            self.save(found, groups, None)?;
         }
         Ok(ids)
     }

@@ -80,7 +80,7 @@ impl GroupAt<'_, '_, '_> {
         };
         let outcomes = ids.into_iter().map(remove).collect();
         if acknowledged > 0 {
-            self.save(found, &groups, (removed > 0).then_some("xdel"))?;
+            self.save(found, groups, (removed > 0).then_some("xdel"))?;
         }
         Ok(Some(outcomes))
     }
@@ -93,7 +93,7 @@ fn load(
     policy: DeletionPolicy,
     ids: &[StreamId],
 ) -> CommandResult {
-    stream.load(cx, Needed::Entries(ids))?;
+    stream.load(cx, Needed::Deleted(ids))?;
     match policy {
         DeletionPolicy::KeepReferences => Ok(()),
         _ => stream.load(cx, Needed::References(ids)),

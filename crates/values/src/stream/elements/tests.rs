@@ -37,6 +37,18 @@ fn packed(stream: &Stream<'static>) -> Vec<u8> {
     bytes
 }
 
+/// Adds all pieces of a block.
+fn load_block(part: &mut Stream<'static>, elements: &Elements, millis: u64) {
+    let pieces = elements.iter().filter_map(|(suffix, value)| piece_of(suffix, value));
+    for piece in pieces.filter(|piece| piece.block_id() == id(millis)) {
+        part.insert_piece(piece.into_owned());
+    }
+}
+
+fn state(elements: &Elements) -> Stream<'static> {
+    Stream::of_state(&elements[&ElementKey::State.suffix()]).unwrap()
+}
+
 /// 1000 entries in 10 blocks, and a group with a pending entry for each of its two consumers.
 fn stream() -> Stream<'static> {
     let mut stream = Stream::default();
@@ -59,7 +71,7 @@ fn a_stream_is_gathered_from_its_elements() {
     let stream = stream();
     let collection = CollectionId::new(Slot::new(5).unwrap(), 6);
     let elements = scatter(&stream);
-    assert_eq!(elements.len(), 1 + 10 + 2 + 2 + 2);
+    assert_eq!(elements.len(), 1 + 10 * 3 + 2 + 2 + 2);
     let mut elements = elements.into_iter().map(|(suffix, value)| {
         let key = collection.key(Part::Stream, &suffix);
         Element { key, value }
@@ -73,10 +85,8 @@ fn a_stream_is_gathered_from_its_elements() {
 #[test]
 fn an_entry_is_added_with_only_the_last_block() {
     let elements = scatter(&stream());
-    let mut part = Stream::default();
-    for key in [ElementKey::State, ElementKey::Block(id(901))] {
-        part.insert(&key.suffix(), &mut elements[&key.suffix()].clone()).unwrap();
-    }
+    let mut part = state(&elements);
+    load_block(&mut part, &elements, 901);
     assert_eq!((part.count(), part.block_count()), (999, 10));
     part.append(id(1001), &[b"f", b"v"]);
     assert!(part.delete(id(950)));
@@ -87,31 +97,31 @@ fn an_entry_is_added_with_only_the_last_block() {
     assert!(whole.delete(id(950)));
     let whole = scatter(&whole);
     let changed = scatter(&part);
-    assert_eq!(changed.len(), 3);
+    assert_eq!(changed.len(), 1 + 3 + 1);
     assert!(changed.iter().all(|(suffix, value)| whole.get(suffix) == Some(value)));
 }
 
 #[test]
 fn only_changed_blocks_have_a_value_to_write() {
     let elements = scatter(&stream());
-    let mut part = Stream::default();
-    for key in [ElementKey::State, ElementKey::Block(id(801)), ElementKey::Block(id(901))] {
-        part.insert(&key.suffix(), &mut elements[&key.suffix()].clone()).unwrap();
-    }
+    let mut part = state(&elements);
+    load_block(&mut part, &elements, 801);
+    load_block(&mut part, &elements, 901);
     let changed = |part: &Stream<'static>| -> Vec<StreamId> {
         let elements = part.loaded_elements().unwrap();
         let changed = elements.iter().filter(|(_, value)| !value.is_empty());
         let blocks = changed.filter_map(|(suffix, value)| match ElementKey::parse(suffix) {
             Some(ElementKey::Block(first_id)) => {
-                assert_eq!(&value[..], part.block(first_id).unwrap().items());
-                Some(first_id)
+                let piece = part.piece_at(first_id).unwrap();
+                assert_eq!(*value, piece.clone().into_element());
+                Some(piece.block_id())
             }
             _ => None,
         });
         blocks.collect()
     };
     assert!(!part.delete(id(2000)));
-    assert_eq!((changed(&part), part.loaded_elements().unwrap().len()), (vec![], 3));
+    assert_eq!((changed(&part), part.loaded_elements().unwrap().len()), (vec![], 1 + 2 * 3));
     part.append(id(1001), &[b"f", b"v"]);
     assert_eq!(changed(&part), [id(1001)]);
     assert!(part.delete(id(850)));
@@ -190,7 +200,7 @@ fn a_new_group_does_not_have_the_pending_entries_of_a_removed_one() {
 }
 
 #[test]
-fn removed_blocks_need_not_be_loaded() {
+fn removed_blocks_need_not_stay_loaded() {
     let elements = scatter(&stream());
     let mut part = Stream::default();
     let state = ElementKey::State.suffix();
@@ -198,20 +208,51 @@ fn removed_blocks_need_not_be_loaded() {
     let trim = Trim { threshold: Threshold::Length(755), precision: Precision::Exact };
     let mut trimming = Trimming::new(trim, &part);
     for first in [1, 101] {
-        let value = &elements[&ElementKey::Block(id(first)).suffix()];
-        let block = Block::of(id(first), value).unwrap();
-        assert!(trimming.removes(&block));
-        part.subtract(&block);
+        load_block(&mut part, &elements, first);
+        assert!(part.trim_whole_block(&mut trimming));
     }
-    let third = ElementKey::Block(id(201)).suffix();
-    part.insert(&third, &mut elements[&third].clone()).unwrap();
-    assert!(!trimming.removes(part.block(id(201)).unwrap()));
+    load_block(&mut part, &elements, 201);
+    assert!(!part.trim_whole_block(&mut trimming));
     assert_eq!((part.continue_trimming(trimming), part.count()), (244, 755));
     assert_eq!(part.block_count(), 8);
     assert_eq!(part.first().unwrap().id, id(246));
     let mut whole = stream();
     assert_eq!((whole.trim(trim), whole.count()), (244, 755));
     assert_eq!(whole.first().unwrap().id, id(246));
+}
+
+#[test]
+fn a_block_in_one_element_is_split_at_its_first_deletion() {
+    let mut whole = stream();
+    let mut part = state(&scatter(&whole));
+    let (suffix, mut value) = (ElementKey::Block(id(1)).suffix(), whole.blocks[0].items().to_vec());
+    assert!(is_valid_element(&suffix, &value));
+    part.insert(&suffix, &mut value).unwrap();
+    assert_eq!(part.loaded_elements().unwrap().len(), 1 + 1);
+    assert!(part.delete(id(50)) && whole.delete(id(50)));
+    let (written, expected) = (part.loaded_elements().unwrap(), scatter(&whole));
+    assert_eq!(written.len(), 1 + 3);
+    assert!(written.iter().all(|(suffix, value)| expected[suffix] == **value));
+}
+
+#[test]
+fn a_corrupt_piece_is_refused_or_read_without_a_panic() {
+    let elements: Vec<_> = scatter(&stream()).into_iter().skip(1).take(3).collect();
+    let join = |elements: &[(Vec<u8>, Vec<u8>)]| {
+        let mut part = Stream::default();
+        elements.iter().try_for_each(|(suffix, value)| part.insert(suffix, &mut value.clone()))?;
+        part.join_pieces().map(|()| scatter(&part).len())
+    };
+    assert_eq!(join(&elements), Some(1 + 3));
+    assert_eq!(join(&elements[1..]), None);
+    assert_eq!(join(&[elements[0].clone(), elements[2].clone()]), None);
+    for piece in 0..2 {
+        for at in 0..elements[piece].1.len() {
+            let mut corrupt = elements.clone();
+            corrupt[piece].1[at] ^= 0xf5;
+            join(&corrupt);
+        }
+    }
 }
 
 #[test]
