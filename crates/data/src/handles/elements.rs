@@ -25,7 +25,7 @@ use std::ops::Bound;
 use aryavarth::{EntryRef, RangeEnd, UnixMillis};
 use aryavarth_values::elements::{CollectionId, Element, MainParts, Part, root};
 use aryavarth_values::list::End;
-use aryavarth_values::stream::{ElementKey, Stream};
+use aryavarth_values::stream::Stream;
 use aryavarth_values::types::{Collection, ValueType};
 use aryavarth_write_path::{BatchId, ElementChange, State, Summary};
 
@@ -415,9 +415,6 @@ impl<'s> Elements<'_, '_, 's> {
                 let at = u64::from_be_bytes(*at);
                 (*first, *last) = (at.min(*first), at.max(*last));
             }
-            summary.first_block.take_if(|first| {
-                matches!(ElementKey::parse(suffix), Some(ElementKey::Block(id)) if id <= first.first_id)
-            });
             summary.has_expiring |= part == Part::Expiring;
             summary.batch = Some(batch);
         }
