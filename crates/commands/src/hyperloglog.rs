@@ -8,8 +8,9 @@ use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
 use aryavarth_data::handles::distinct_keys::DistinctKeys;
+use aryavarth_data::handles::string::StringBytes;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_values::hyperloglog::{HyperLogLog, Registers};
+use aryavarth_values::hyperloglog::{DenseUpdate, HEADER, Header, HyperLogLog, Registers};
 
 use super::definition::Command;
 
@@ -21,7 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(
             "Records items in a HyperLogLog, which estimates how many are distinct",
             "2.8.9",
-            "O(N) for N items; a change writes the whole value of about 12 KiB at most",
+            "O(N) for N items",
         )
         .arguments(&[arg::KEY, arg::string("element").optional().multiple()]),
     Command::new("pfcount", pfcount)
@@ -66,6 +67,8 @@ pub(super) const COMMANDS: &[Command] = &[
 /// six standard deviations.
 const TESTED_ELEMENTS: u64 = 100_000;
 const LARGEST_DEVIATION: u64 = 5;
+/// Maximum number of elements whose registers are read one by one. More elements need most chunks.
+const FEW_ELEMENTS: usize = 16;
 
 /// The HyperLogLog at `key`, and its deadline.
 fn load(
@@ -85,28 +88,85 @@ fn store(
     cx.string(key).set(value.as_bytes(), expires_at, "pfadd")
 }
 
+/// `None` if the key does not exist.
+fn header(string: &mut StringBytes<'_, '_, '_>) -> Result<Option<Header>, CommandError> {
+    if !string.exists() {
+        return Ok(None);
+    }
+    Ok(Some(Header::new(&string.read(0..HEADER)?, string.len())?))
+}
+
+fn whole(string: &mut StringBytes<'_, '_, '_>) -> Result<HyperLogLog, CommandError> {
+    Ok(HyperLogLog::new(string.read(0..string.len())?)?)
+}
+
 /// `PFADD key [element [element …]]`
 fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (mut value, expires_at) = load(cx, &args[1])?.unzip();
-    let mut is_changed = value.is_none();
-    let value = value.get_or_insert_default();
-    value.limit_sparse_form(cx.config().hot().sparse_length());
-    for element in args.iter().skip(2) {
+    let (elements, sparse_length) = (args.from(2), cx.config().hot().sparse_length());
+    let is_changed = cx.string(&args[1]).change(|string| {
+        let is_changed = match header(string)? {
+            Some(header) if header.is_dense() && elements.len() <= FEW_ELEMENTS => {
+                add_in_place(string, header, elements)?
+            }
+            _ => add_to_whole(string, elements, sparse_length)?,
+        };
+        Ok((is_changed, is_changed.then_some("pfadd")))
+    })?;
+    reply.integer(i64::from(is_changed));
+    Ok(())
+}
+
+/// Adds elements to a dense HyperLogLog. Returns whether it has changed.
+fn add_in_place(
+    string: &mut StringBytes<'_, '_, '_>,
+    header: Header,
+    elements: Args<'_>,
+) -> Result<bool, CommandError> {
+    let mut is_changed = false;
+    for update in elements.iter().map(DenseUpdate::of) {
+        let mut bytes = string.read(update.bytes())?;
+        if update.apply(&mut bytes) {
+            string.write(update.bytes().start, &bytes)?;
+            is_changed = true;
+        }
+    }
+    if is_changed {
+        // A Redis replica caches its own estimates, so it needs even an unchanged header.
+        string.write(0, &header.outdated())?;
+    }
+    Ok(is_changed)
+}
+
+/// Adds elements to any HyperLogLog, or to a new one. Returns whether it has changed.
+fn add_to_whole(
+    string: &mut StringBytes<'_, '_, '_>,
+    elements: Args<'_>,
+    sparse_length: usize,
+) -> Result<bool, CommandError> {
+    let mut value = if string.exists() { whole(string)? } else { HyperLogLog::default() };
+    let (mut is_changed, was_dense) = (!string.exists(), value.is_dense());
+    value.limit_sparse_form(sparse_length);
+    for element in elements.iter() {
         is_changed |= value.add(element)?;
     }
     if is_changed {
         value.outdate();
-        store(cx, &args[1], value, expires_at.flatten())?;
+        match was_dense {
+            true => string.write(0, value.as_bytes())?,
+            false => string.shift_to(value.into_bytes()),
+        }
     }
-    reply.integer(i64::from(is_changed));
-    Ok(())
+    Ok(is_changed)
 }
 
 /// `PFCOUNT key [key …]`
 fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let estimate = if args.len() == 2 {
-        let found = load(cx, &args[1])?;
-        found.map_or(Ok(0), |(value, _)| value.estimate())?
+        let estimate = |string: &mut StringBytes<'_, '_, '_>| {
+            let Some(header) = header(string)? else { return Ok(0) };
+            header.cached_estimate().map_or_else(|| Ok(whole(string)?.estimate()?), Ok)
+        };
+        cx.string(&args[1]).inspect(estimate)?
     } else {
         cx.see_uncommitted();
         let (registers, _) = merged(cx, args.from(1))?;

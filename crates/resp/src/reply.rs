@@ -362,6 +362,24 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// A bulk string of `length` bytes, which `fill` appends to the buffer.
+    ///
+    /// # Errors
+    /// Those of `fill`. The reply is unchanged then.
+    pub fn bulk_with<E>(
+        &mut self,
+        length: usize,
+        fill: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.reserve(length.saturating_add(2 * SHORT)) {
+            let start = self.out.len();
+            self.header(b'$', length as i64);
+            fill(self.out).inspect_err(|_| self.out.truncate(start))?;
+            self.out.extend_from_slice(b"\r\n");
+        }
+        Ok(())
+    }
+
     /// A bulk string, or null.
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {

@@ -9,7 +9,6 @@
 //! elements use `selection` or `elements`.
 
 use aryavarth::{Effect, EntryRef, UnixMillis};
-use aryavarth_values::chunks::Chunks;
 use aryavarth_values::elements::{CollectionId, Part, Put};
 use aryavarth_values::module::{self, Header};
 use aryavarth_values::types::{self, Collection, Division, Stored, ValueType, is_root};
@@ -17,6 +16,7 @@ use aryavarth_values::types::{self, Collection, Division, Stored, ValueType, is_
 use super::changes::Change;
 use super::context::{FoundRoot, Value};
 use super::elements::{Elements, Root};
+use super::long_string::LongString;
 use super::write::{DEL, Event};
 use crate::Context;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
@@ -192,16 +192,13 @@ impl Collections<'_, '_, '_> {
 
     pub(in crate::handles) fn packed_by_root(&mut self, root: Root) -> Result<Value, CommandError> {
         let Root { value_type, id, expires_at, .. } = root;
+        if value_type == ValueType::String {
+            let bytes = LongString::open(self.cx, id)?.read(self.cx, &(0..usize::MAX))?;
+            return Ok(Value { bytes, tag: value_type.tag(), expires_at });
+        }
         let parts = types::main_parts(value_type).ok_or(MALFORMED)?;
         let elements = Elements::in_parts(self.cx, id, parts).all()?;
         self.cx.work().expect_bytes(elements.iter().map(|element| element.value.len()).sum())?;
-        if value_type == ValueType::String {
-            // Most chunks may be missing, as those of `SETBIT key 4294967295 1`.
-            let last = elements.last().cloned().and_then(Chunks::ending_with);
-            let length = last.map_or(0, |chunks| chunks.length());
-            self.cx.work().expect_bytes(length)?;
-            self.cx.reserve(length)?;
-        }
         let bytes = types::gather(value_type, &mut elements.into_iter()).ok_or(MALFORMED)?;
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
     }

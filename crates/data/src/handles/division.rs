@@ -16,7 +16,7 @@
 use aryavarth::ValueTag;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_topology::Slot;
-use aryavarth_values::chunks::{self, Chunks};
+use aryavarth_values::chunks;
 use aryavarth_values::elements::{CollectionId, Part, Put, Scattered};
 use aryavarth_values::types::{self, Division, ValueType, is_root};
 
@@ -49,8 +49,8 @@ impl Collections<'_, '_, '_> {
         let scatter = |put: &mut Put<'_>| match *tag {
             ValueTag::PLAIN if !chunks::is_sparse(bytes) => None,
             ValueTag::PLAIN => {
-                let chunks = Chunks::of(bytes);
-                chunks.changed().for_each(|(suffix, chunk)| put(Part::Chunks, &suffix, chunk));
+                let pages = chunks::cut(bytes, chunks::PAGE);
+                pages.for_each(|(at, chunk)| put(Part::Chunks, &chunks::suffix(at), chunk));
                 Some(Division::new(Scattered::Yes, None))
             }
             tag => types::scatter(tag, bytes, put),

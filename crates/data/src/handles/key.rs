@@ -114,6 +114,7 @@ impl KeyAt<'_, '_, '_> {
         let value = value.ok_or(CommandError::NoSuchKey)?;
         // Checked first, as this may fail. Only the last record of a batch may be very large.
         cx.limits().check_move(from, to, value.bytes.len())?;
+        let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
         Change::rename(cx, from, to, &value).write(cx, |cx| {
             cx.write_together(|cx| {
                 cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
@@ -131,6 +132,7 @@ impl KeyAt<'_, '_, '_> {
         }
         // Checked first, as in `rename`.
         cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
+        let value = cx.collections().detach(key, value)?;
         Change::move_to(cx, key, database, &value).write(cx, |cx| {
             cx.write_together(|cx| {
                 cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);

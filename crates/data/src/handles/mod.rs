@@ -35,7 +35,9 @@
 //! |---|---|
 //! | `collections`, `division` | `cx.collections()` finds out how a value is stored, and writes whole ones |
 //! | `selection`, `difference` | `cx.selections()`: the elements that a command needs, and those that it has changed |
-//! | `elements`, `ranked`, `known_ranks`, `open_string` | large collections, element by element; long strings, chunk by chunk |
+//! | `elements`, `ranked`, `known_ranks` | large collections, element by element |
+//! | `long_string`, `open_string` | long strings, chunk by chunk |
+//! | `detach` | divides a long value whose key gets another name or deadline |
 
 pub mod access;
 pub mod all_keys;
@@ -47,6 +49,7 @@ pub mod collections;
 mod contained;
 pub mod context;
 pub mod copies;
+mod detach;
 mod difference;
 pub mod distinct_keys;
 mod division;
@@ -57,6 +60,7 @@ pub mod hash;
 pub mod key;
 mod known_ranks;
 pub mod list;
+mod long_string;
 mod open_string;
 mod opening;
 pub mod operands;

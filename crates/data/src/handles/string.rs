@@ -6,18 +6,19 @@ use aryavarth::{Effect, EntryRef, UnixMillis, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::bits::{self, Bit, Search, Span};
-use aryavarth_values::types::{ValueType, is_root};
+use aryavarth_values::elements::CollectionId;
+use aryavarth_values::float::LONGEST_NUMBER;
+use aryavarth_values::types::ValueType;
 
-use super::collections::Found;
-use super::context::{LARGE, Value};
-use super::open_string::{LongString, OpenString};
+use super::collections::{Found, MALFORMED};
+use super::context::{FoundRoot, LARGE, Value};
+use super::long_string::LongString;
+use super::open_string::OpenString;
 use super::write::{EXPIRE, Event, PERSIST};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 const SET: Event = (KeyEvents::STRING, "set");
-/// A text that is no number.
-const NO_NUMBER: &[u8] = b"x";
 
 /// The string at a key, which may not exist.
 ///
@@ -39,8 +40,8 @@ pub enum Shown {
 /// What the record of a key has.
 enum Record {
     Shown(Shown),
-    /// A string in chunks.
-    Chunks,
+    /// A string in chunks, with its deadline. It has no id if its root is malformed.
+    Chunks(Option<CollectionId>, Option<UnixMillis>),
     /// A string of this length, which another thread copies if possible.
     Long(usize),
 }
@@ -52,7 +53,7 @@ impl StringAt<'_, '_, '_> {
         match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
             Found::Missing => Ok(0),
             Found::Small(length) => Ok(length),
-            Found::Large(root) => Ok(OpenString::of_root(self.cx, root)?.length()),
+            Found::Large(root) => Ok(LongString::open(self.cx, root.id)?.length),
         }
     }
 
@@ -102,8 +103,12 @@ impl StringAt<'_, '_, '_> {
         Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
             Found::Missing => None,
             Found::Small(found) => Some(found),
-            // A string in chunks is too long for a number.
-            Found::Large(_) => Some((parse(NO_NUMBER), None)),
+            Found::Large(root) => {
+                // One more byte suffices to refuse a longer string.
+                let start =
+                    LongString::open(self.cx, root.id)?.read(self.cx, &(0..LONGEST_NUMBER + 1))?;
+                Some((parse(&start), root.expires_at))
+            }
         })
     }
 
@@ -119,12 +124,8 @@ impl StringAt<'_, '_, '_> {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
             Found::Large(root) => {
-                let mut string = OpenString::of_root(self.cx, root)?;
-                let part = part(string.length());
-                self.cx.work().expect_bytes(part.len())?;
-                self.cx.reserve(part.len())?;
-                string.load(self.cx, &part)?;
-                Ok(Some(take(&string.read(part))))
+                let string = LongString::open(self.cx, root.id)?;
+                Ok(Some(take(&string.read(self.cx, &part(string.length))?)))
             }
         }
     }
@@ -150,11 +151,10 @@ impl StringAt<'_, '_, '_> {
             Found::Missing => Ok(read(&[])),
             Found::Small(taken) => Ok(taken),
             Found::Large(root) => {
-                let mut string = OpenString::of_root(self.cx, root)?;
+                let string = LongString::open(self.cx, root.id)?;
                 let mut taken = Vec::with_capacity(parts.len());
                 for (number, part) in parts.iter().enumerate() {
-                    string.load(self.cx, part)?;
-                    taken.push(take(number, &string.read(part.clone())));
+                    taken.push(take(number, &string.read(self.cx, part)?));
                 }
                 Ok(taken)
             }
@@ -169,11 +169,12 @@ impl StringAt<'_, '_, '_> {
             match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
                 Found::Missing => return Ok(0),
                 Found::Small(count) => return Ok(count),
-                Found::Large(root) => LongString::of_root(self.cx, root)?,
+                Found::Large(root) => LongString::open(self.cx, root.id)?,
             };
         let (counted, mut count) = (span.counted_bits(string.length), 0);
-        string.each(self.cx, &bits::bytes_with(&counted), |part, at| {
+        string.search(self.cx, &bits::bytes_with(&counted), |part, at| {
             count += bits::count_in(part, at, &counted);
+            None::<()>
         })?;
         Ok(count)
     }
@@ -186,7 +187,7 @@ impl StringAt<'_, '_, '_> {
             match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
                 Found::Missing => return Ok(bits::position(None, sought, span)),
                 Found::Small(position) => return Ok(position),
-                Found::Large(root) => LongString::of_root(self.cx, root)?,
+                Found::Large(root) => LongString::open(self.cx, root.id)?,
             };
         let mut search = Search::new(string.length, sought, span);
         let bytes = search.bytes();
@@ -255,6 +256,14 @@ impl StringAt<'_, '_, '_> {
         Ok(result)
     }
 
+    /// Calls `look`, which reads some bytes, and then chooses further ones.
+    pub fn inspect<R>(
+        &mut self,
+        look: impl FnOnce(&mut StringBytes<'_, '_, '_>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        self.change(|string| Ok((look(string)?, None)))
+    }
+
     /// Replies with the string. Writes no reply if there is none.
     ///
     /// # Errors
@@ -270,7 +279,9 @@ impl StringAt<'_, '_, '_> {
                     reply.bulk(entry.value);
                     Record::Shown(Shown::String { expires_at: entry.expires_at })
                 }
-                tag if tag == ValueType::String.root_tag() => Record::Chunks,
+                tag if tag == ValueType::String.root_tag() => {
+                    Record::Chunks(CollectionId::of_root(entry.value), entry.expires_at)
+                }
                 _ => Record::Shown(Shown::OtherType),
             }
         })?;
@@ -281,7 +292,12 @@ impl StringAt<'_, '_, '_> {
                 self.cx.work().expect_bytes(length)?;
                 self.show_long(reply)
             }
-            Some(Record::Chunks) => self.show_long(reply),
+            Some(Record::Chunks(id, expires_at)) => match self.cx.lock_collection(self.key)? {
+                FoundRoot::Current => {
+                    self.show_chunks(id, reply).map(|()| Shown::String { expires_at })
+                }
+                FoundRoot::Outdated => self.show_long(reply),
+            },
         }
     }
 
@@ -300,8 +316,8 @@ impl StringAt<'_, '_, '_> {
         let value = match found {
             None => None,
             Some(Ok(shown)) => return Ok(shown),
-            Some(Err(root)) if is_root(root.tag) => {
-                self.cx.collections().whole_value_of(self.key, root)?
+            Some(Err(root)) if root.tag == ValueType::String.root_tag() => {
+                self.cx.collections().lock_root(self.key, root)?
             }
             Some(Err(value)) => Some(value),
         };
@@ -311,8 +327,20 @@ impl StringAt<'_, '_, '_> {
                 reply.bulk(&value.bytes);
                 Ok(Shown::String { expires_at: value.expires_at })
             }
+            Some(root) if root.tag == ValueType::String.root_tag() => {
+                self.show_chunks(CollectionId::of_root(&root.bytes), reply)?;
+                Ok(Shown::String { expires_at: root.expires_at })
+            }
             Some(_) => Ok(Shown::OtherType),
         }
+    }
+
+    /// Copies the chunks of a locked string into the reply.
+    #[inline(never)]
+    fn show_chunks(&mut self, id: Option<CollectionId>, reply: &mut Reply<'_>) -> CommandResult {
+        let string = LongString::open(self.cx, id.ok_or(MALFORMED)?)?;
+        self.cx.work().expect_bytes(string.length)?;
+        reply.bulk_with(string.length, |into| string.copy(self.cx, &(0..string.length), into))
     }
 }
 
@@ -323,12 +351,24 @@ pub struct StringBytes<'h, 'c, 's> {
 }
 
 impl StringBytes<'_, '_, '_> {
+    /// Whether the key existed before the change.
+    pub fn exists(&self) -> bool {
+        self.string.exists()
+    }
+
+    /// Replaces the string by one that differs by a few inserted or removed bytes.
+    pub fn shift_to(&mut self, bytes: Vec<u8>) {
+        self.string.shift_to(bytes);
+    }
+
     pub fn len(&self) -> usize {
         self.string.length()
     }
 
     /// The bytes in this range, up to the end of the string.
     pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
+        self.cx.work().expect_bytes(bytes.len())?;
+        self.cx.reserve(bytes.len())?;
         self.string.load(self.cx, &bytes)?;
         Ok(self.string.read(bytes))
     }

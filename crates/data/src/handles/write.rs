@@ -53,8 +53,37 @@ impl Context<'_, '_> {
         let Some(value) = found.transpose()? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };
-        change.write(self, |cx| cx.put(key, &Value { expires_at: deadline, ..value }, &[event]))?;
+        let (earlier, value) = (value.expires_at, Value { expires_at: deadline, ..value });
+        change.write(self, |cx| {
+            if deadline.is_some_and(|at| at <= cx.now()) {
+                return cx.put(key, &value, &[event]);
+            }
+            if types::is_root(value.tag) {
+                return cx.renew_root(key, value, event);
+            }
+            // Most keys get only one deadline. After a second one, more are likely.
+
+            let value =
+                if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
+            cx.put(key, &value, &[event])
+        })?;
         Ok(true)
+    }
+
+    /// Writes the root that `key` already has, with another deadline or state. Its owner remains valid.
+    pub(super) fn renew_root(&mut self, key: &[u8], root: Value, event: Event) -> CommandResult {
+        self.limits().check(key, root.bytes.len())?;
+        let (value, expires_at) = types::record(root.tag, root.bytes, root.expires_at);
+        if expires_at.is_some_and(|at| at <= self.now()) {
+            self.remove(key);
+        } else {
+            self.stage_record(
+                key,
+                Effect::Set { value: &value, tag: root.tag, expires_at },
+                &[event],
+            );
+        }
+        Ok(())
     }
 
     /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
@@ -142,6 +171,18 @@ impl Context<'_, '_> {
             self.access.refused_write = Some(error);
             return;
         }
+        self.stage_record(key, effect, events);
+        if let Effect::Set { value, tag, .. } = effect
+            && let Some(id) = CollectionId::of_record(tag, value)
+        {
+            let keyspace = self.access.keyspace.number();
+            stage_owner(self.queue(), id, (keyspace, key));
+        }
+    }
+
+    /// Adds the record of a key that the command may write.
+    #[inline(always)]
+    fn stage_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
         debug_assert!(
             // A shard may be split while a command runs on another thread. Its effects are refused then.
             self.data().is_sharded()
@@ -173,11 +214,6 @@ impl Context<'_, '_> {
                 notes.retain(|note| !matches!(note, Note::Author { .. }));
             }
             state.annotate(notes);
-        }
-        if let Effect::Set { value, tag, .. } = effect
-            && let Some(id) = CollectionId::of_record(tag, value)
-        {
-            stage_owner(state, id, (keyspace, key));
         }
         let batch = state.open_batch();
         self.depend_on(batch);

@@ -150,8 +150,8 @@ impl<'r> Large<'r> {
         let mut next = move || {
             let mut piece = Vec::new();
             while let Some(chunk) = later.take().map(Ok).or_else(|| chunks.next()).transpose()? {
-                let at = chunks::first(chunk.borrowed()).and_then(|first| first.checked_sub(start));
-                let at = at.filter(|at| *at >= piece.len()).ok_or_else(malformed)?;
+                let first = chunks::first(chunk.borrowed(), start + piece.len());
+                let at = first.ok_or_else(malformed)? - start;
                 piece.resize(at.min(PIECE), 0);
                 if at >= PIECE {
                     later = Some(chunk);

@@ -7,6 +7,7 @@ use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionId, ElementRef, Part, name, owner, root, split_deadline};
+use crate::chunks;
 use crate::module::{Header, chunk_start};
 use crate::stream::StreamTally;
 use crate::types::ValueType;
@@ -92,7 +93,7 @@ struct Tally {
     /// Members by name against members by score, or fields by name against fields by deadline.
     index: Balance,
     stream: StreamTally,
-    /// Of a value of a module type.
+    /// Of a value of a module type, or of a string so far.
     body_length: usize,
 }
 
@@ -112,7 +113,10 @@ impl Tally {
         require(element.is_valid(), "it has a malformed element")?;
         let (suffix, value) = (element.suffix(), element.value);
         match self.value_type {
-            ValueType::String if element.is_in(Part::Chunks) => {}
+            ValueType::String if element.is_in(Part::Chunks) => {
+                let first = chunks::first(element, self.body_length).ok_or("its chunks overlap")?;
+                self.body_length = first + value.len();
+            }
             ValueType::List if element.is_in(Part::Items) => {}
             ValueType::Set if element.is_in(Part::Names) && value.is_empty() => {}
             ValueType::Hash if element.is_in(Part::Names) => {}

@@ -26,7 +26,7 @@ impl ElementRef<'_> {
         } else if is_in(Part::Items) {
             position(suffix).is_some()
         } else if is_in(Part::Chunks) {
-            chunks::first(self).is_some()
+            chunks::first(self, 0).is_some()
         } else if is_in(Part::Body) {
             module::chunk_start(self).is_some()
         } else if is_in(Part::Stream) {

@@ -9,6 +9,9 @@ use super::REGISTERS;
 
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
+/// Number of registers that fill whole bytes, and the number of these bytes.
+pub(super) const GROUP: usize = 4;
+pub(super) const GROUP_BYTES: usize = GROUP * BITS / 8;
 /// The size of all registers, in bytes.
 pub(super) const SIZE: usize = REGISTERS * BITS / 8;
 
@@ -38,6 +41,16 @@ pub(super) fn raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
         *place = second;
     }
     true
+}
+
+/// Raises `registers` to the values in `bytes`.
+pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
+    let groups = bytes.as_chunks::<GROUP_BYTES>().0.iter();
+    for (group, registers) in groups.zip(registers.as_chunks_mut::<GROUP>().0) {
+        for (index, register) in registers.iter_mut().enumerate() {
+            *register = get(group, index).max(*register);
+        }
+    }
 }
 
 /// Appends all registers.

@@ -13,17 +13,20 @@
 mod dense;
 mod estimate;
 mod hash;
+mod parts;
 mod sparse;
 
 #[cfg(test)]
 mod tests;
+
+pub use self::parts::{DenseUpdate, Header};
 
 /// Number of registers.
 pub const REGISTERS: usize = 1 << 14;
 
 const MAGIC: &[u8; 4] = b"HYLL";
 /// The size of what precedes the registers, in bytes.
-const HEADER: usize = 16;
+pub const HEADER: usize = 16;
 /// The number of the form, in the header.
 const FORM: usize = 4;
 const DENSE: u8 = 0;
@@ -95,17 +98,8 @@ impl HyperLogLog {
     /// # Errors
     /// [`HyperLogLogError::OtherString`].
     pub fn new(bytes: Vec<u8>) -> Result<HyperLogLog, HyperLogLogError> {
-        let is_valid = bytes.starts_with(MAGIC)
-            && bytes.len() >= HEADER
-            && match bytes[FORM] {
-                DENSE => bytes.len() == HEADER + dense::SIZE,
-                form => form == SPARSE,
-            };
-        if is_valid {
-            Ok(HyperLogLog { bytes, longest: sparse::LONGEST })
-        } else {
-            Err(HyperLogLogError::OtherString)
-        }
+        Header::new(&bytes, bytes.len())?;
+        Ok(HyperLogLog { bytes, longest: sparse::LONGEST })
     }
 
     /// Sets the size in bytes above which a change makes it dense.
@@ -116,6 +110,10 @@ impl HyperLogLog {
     /// The value to store.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.bytes
     }
 
     pub fn is_dense(&self) -> bool {
@@ -160,7 +158,7 @@ impl HyperLogLog {
 
     /// Marks the cached estimate as outdated.
     pub fn outdate(&mut self) {
-        self.bytes[ESTIMATE.end - 1] |= (OUTDATED >> 56) as u8;
+        outdate(&mut self.bytes);
     }
 
     /// The estimate: the cached one, if it is up to date.
@@ -168,9 +166,8 @@ impl HyperLogLog {
     /// # Errors
     /// [`HyperLogLogError::Corrupt`].
     pub fn estimate(&self) -> Result<u64, HyperLogLogError> {
-        let bytes = self.bytes[ESTIMATE].iter().rev();
-        let cached = bytes.fold(0u64, |number, byte| number << 8 | u64::from(*byte));
-        if cached & OUTDATED == 0 { Ok(cached) } else { Ok(self.registers()?.estimate()) }
+        let cached = Header::new(&self.bytes, self.bytes.len())?.cached_estimate();
+        cached.map_or_else(|| Ok(self.registers()?.estimate()), Ok)
     }
 
     /// The registers.
@@ -203,7 +200,7 @@ impl HyperLogLog {
     pub fn merge_into(&self, registers: &mut Registers) -> Result<(), HyperLogLogError> {
         let packed = &self.bytes[HEADER..];
         if self.is_dense() {
-            (0..REGISTERS).for_each(|index| registers.raise(index, dense::get(packed, index)));
+            dense::merge(packed, &mut registers.0);
             return Ok(());
         }
         let mut next = 0;
@@ -231,4 +228,8 @@ impl HyperLogLog {
         }
         Ok(())
     }
+}
+
+fn outdate(header: &mut [u8]) {
+    header[ESTIMATE.end - 1] |= (OUTDATED >> 56) as u8;
 }
