@@ -15,7 +15,8 @@ use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
 use aryavarth_values::elements::{CollectionId, Part, position_suffix};
 use aryavarth_values::module::{
-    Body, CHUNK, CHUNKS, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody,
+    Body, CHUNK, CHUNKS, Chunk, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody, PATCH_OFFSET,
+    Patch,
 };
 use aryavarth_values::types::{ModuleType, ValueType, is_root};
 
@@ -153,15 +154,20 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         if id.is_some() || body_length > LONGEST_INLINE {
             // `RESTORE` in a transaction may have left a long value in one record.
             let may_stay_packed = id.is_none() && stored_length > LONGEST_INLINE;
+            let has_root = id.is_some();
             let id = id.unwrap_or_else(|| CollectionId::new(Slot::of(key), random()));
             let root = Value { bytes: header.root(id), tag: Self::TYPE.root_tag(), expires_at };
-            if has_room(cx, key, &root, body.changed(body_length).count())? {
+            if has_room(cx, key, &root, body.changed(body_length))? {
                 cx.limits().check(key, root.bytes.len())?;
                 let chunks =
                     body.changed(body_length).map(|(at, it)| (position_suffix(at as u64), it));
                 return change.write(cx, |cx| {
                     stage_chunks(cx, (id, Part::Body), chunks);
-                    cx.put(key, &root, &events)
+                    if has_root {
+                        cx.renew_root(key, root, events[0])
+                    } else {
+                        cx.put(key, &root, &events)
+                    }
                 });
             }
             if !may_stay_packed {
@@ -169,7 +175,8 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             }
         }
         cx.limits().check(key, state.len() + body_length)?;
-        let Ok(bytes) = header.pack(|all| body.read(0, all, |_| Ok::<_, Infallible>([0; CHUNK])));
+        let Ok(bytes) =
+            header.pack(|all| body.read(0, all, |_| Ok::<_, Infallible>(Chunk::MISSING)));
         let packed = Value { bytes, tag: Self::TYPE.tag(), expires_at };
         change.write(cx, |cx| cx.put(key, &packed, &events))
     }
@@ -226,22 +233,27 @@ fn load_chunk(
     cx: &mut Context<'_, '_>,
     id: Option<CollectionId>,
     start: usize,
-) -> Result<[u8; CHUNK], CommandError> {
+) -> Result<Chunk, CommandError> {
     cx.work().count_element()?;
-    let Some(id) = id else { return Ok([0; CHUNK]) };
+    let Some(id) = id else { return Ok(Chunk::MISSING) };
     let key = id.key(Part::Body, &position_suffix(start as u64));
     let found = Elements::in_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
-    found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)
+    let bytes = found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)?;
+    let key = id.key(Part::Body, &position_suffix((start + PATCH_OFFSET) as u64));
+    let patch = Elements::in_parts(cx, id, CHUNKS).read(&key, Patch::decode)?;
+    Ok(Chunk::stored(bytes, patch.unwrap_or(Some(Patch::EMPTY)).ok_or(MALFORMED)?))
 }
 
-/// Whether one batch can contain a root, its owner, and so many chunks.
-fn has_room(
+/// Whether one batch can contain a root, its owner, and these chunks.
+fn has_room<'a>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     root: &Value,
-    chunks: usize,
+    chunks: impl Iterator<Item = (usize, &'a [u8])>,
 ) -> Result<bool, CommandError> {
-    let bytes = chunks * CHUNK + root.bytes.len() + 2 * key.len();
+    let (chunks, bytes) =
+        chunks.fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
+    let bytes = bytes + root.bytes.len() + 2 * key.len();
     cx.work().expect_bytes(bytes)?;
     cx.limits().has_room_for_elements(chunks + 2, bytes)
 }

@@ -56,7 +56,8 @@ impl<'r> Chunked<'r> {
     /// Copies the stored chunks into `part`, which begins at byte `at` of the body.
     fn fill(&self, at: usize, part: &mut [u8]) -> io::Result<()> {
         let key = |at: usize| self.id.key(Part::Body, &position_suffix(at as u64));
-        let mut chunks = self.reader.elements(key(at - at % CHUNK)..key(at + part.len()));
+        let end = (at + part.len()).next_multiple_of(CHUNK);
+        let mut chunks = self.reader.elements(key(at - at % CHUNK)..key(end));
         chunks.try_for_each(|chunk| copy_chunk(chunk?.borrowed(), at, part).ok_or_else(malformed))
     }
 }

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::patch::{PATCH_OFFSET, Patch};
 use super::stored::{CHUNK, used_chunks};
 
 /// What a type sees of its body. Bytes that were never written are zeros.
@@ -16,7 +17,32 @@ pub trait Body {
     fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), Self::Error>;
 }
 
-type Chunk = [u8; CHUNK];
+/// A chunk to which its patch was applied.
+#[derive(Debug)]
+pub struct Chunk {
+    bytes: [u8; CHUNK],
+    /// The difference from its record. `None` if the record must be written.
+    patch: Option<Patch>,
+    has_stored_patch: bool,
+}
+
+impl Chunk {
+    pub const MISSING: Chunk =
+        Chunk { bytes: [0; CHUNK], patch: Some(Patch::EMPTY), has_stored_patch: false };
+
+    pub fn stored(mut bytes: [u8; CHUNK], patch: Patch) -> Chunk {
+        patch.bits().for_each(|(at, mask)| bytes[at] ^= mask);
+        Chunk { bytes, patch: Some(patch), has_stored_patch: !patch.as_bytes().is_empty() }
+    }
+
+    /// The elements that store a change of the chunk at `start`, with their positions.
+    fn elements(&self, start: usize) -> impl Iterator<Item = (usize, &[u8])> {
+        let whole = self.patch.is_none().then_some((start, &self.bytes[..]));
+        let patch =
+            self.patch.as_ref().map(Patch::as_bytes).or(self.has_stored_patch.then_some(&[]));
+        whole.into_iter().chain(patch.map(|patch| (start + PATCH_OFFSET, patch)))
+    }
+}
 
 /// The chunks that a command has used, by their first byte. The functions call `load` once for each
 /// further chunk, with its position.
@@ -29,7 +55,8 @@ pub struct OpenBody {
 impl OpenBody {
     /// The body of a packed value. The store has none of its chunks, so they count as changed.
     pub fn of(body: &[u8]) -> OpenBody {
-        let loaded: BTreeMap<_, _> = used_chunks(body).map(|(at, it)| (at, Box::new(it))).collect();
+        let unstored = |bytes| Box::new(Chunk { bytes, patch: None, has_stored_patch: false });
+        let loaded: BTreeMap<_, _> = used_chunks(body).map(|(at, it)| (at, unstored(it))).collect();
         OpenBody { changed: loaded.keys().copied().collect(), loaded }
     }
 
@@ -40,7 +67,7 @@ impl OpenBody {
         mut load: impl FnMut(usize) -> Result<Chunk, E>,
     ) -> Result<(), E> {
         for (start, in_chunk, in_bytes) in parts(at, into.len()) {
-            into[in_bytes].copy_from_slice(&self.chunk(start, &mut load)?[in_chunk]);
+            into[in_bytes].copy_from_slice(&self.chunk(start, &mut load)?.bytes[in_chunk]);
         }
         Ok(())
     }
@@ -52,8 +79,10 @@ impl OpenBody {
         mut load: impl FnMut(usize) -> Result<Chunk, E>,
     ) -> Result<(), E> {
         for (start, in_chunk, in_bytes) in parts(at, bytes.len()) {
-            let (old, new) = (&mut self.chunk(start, &mut load)?[in_chunk], &bytes[in_bytes]);
+            let (chunk, offset) = (self.chunk(start, &mut load)?, in_chunk.start);
+            let (old, new) = (&mut chunk.bytes[in_chunk], &bytes[in_bytes]);
             if old != new {
+                chunk.patch = chunk.patch.and_then(|patch| patch.with_change(offset, old, new));
                 old.copy_from_slice(new);
                 self.changed.insert(start);
             }
@@ -61,9 +90,9 @@ impl OpenBody {
         Ok(())
     }
 
-    /// The chunks that must be written for a body of this length, with their positions.
+    /// The chunks and patches that must be written for a body of this length, with their positions.
     pub fn changed(&self, length: usize) -> impl Iterator<Item = (usize, &[u8])> {
-        self.changed.range(..length).map(|start| (*start, &self.loaded[start][..]))
+        self.changed.range(..length).flat_map(|start| self.loaded[start].elements(*start))
     }
 
     fn chunk<E>(

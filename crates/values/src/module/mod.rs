@@ -9,13 +9,15 @@
 //! `stored` has the records, and `body` the changes of a command. Neither knows what the bytes mean.
 
 mod body;
+mod patch;
 mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use aryavarth_resp::Command;
 
-pub use self::body::{Body, OpenBody};
+pub use self::body::{Body, Chunk, OpenBody};
+pub use self::patch::{PATCH_OFFSET, Patch};
 pub use self::stored::{CHUNK, CHUNKS, Header, LONGEST_INLINE, MAX_BODY, ModuleValue};
 pub(crate) use self::stored::{chunk_start, copy_chunk, scatter};
 use crate::rdb::{ModuleField, ModuleReader};

@@ -4,12 +4,14 @@
 //!  packed   type u8 │                        length of the body, varint │ state │ body
 //!  root     type u8 │ slot tag │ number u64 │ length of the body, varint │ state
 //!  chunk    512 bytes of the body, by the position of the first; zeros fill the last one
+//!  patch    the bits that have changed since the chunk was written, see `patch`
 //! ```
 //!
 //! A missing chunk consists of zeros. So a new body of any length takes no room.
 
 use aryavarth_resp::{Command, cmd};
 
+use super::patch::{PATCH_OFFSET, Patch};
 use crate::elements::{
     CollectionId, Element, ElementRef, MainParts, Part, Put, Scattered, position, position_suffix,
     root,
@@ -18,11 +20,11 @@ use crate::packing::{read_length, write_number};
 use crate::rdb::{self, ModuleField};
 use crate::types::ModuleType;
 
-/// Length of a chunk, in bytes. Less than that of strings, as one command changes many distant bits.
+/// Length of a chunk, in bytes.
 pub const CHUNK: usize = 512;
 pub const CHUNKS: MainParts = MainParts::only(Part::Body);
 /// Maximum length of a body that always stays in the record of its key, in bytes.
-pub const LONGEST_INLINE: usize = 4 << 10;
+pub const LONGEST_INLINE: usize = 700;
 /// Maximum length of a body, in bytes. A packed value, and the payload of `DUMP`, stay below 512 MiB.
 pub const MAX_BODY: usize = 511 << 20;
 /// Approximate length of a loader's command besides its key and its chunk, in bytes.
@@ -103,9 +105,13 @@ impl<'a> Header<'a> {
             // A chunk may belong to several fields.
             let first = starts.partition_point(|start| *start + CHUNK <= range.start);
             let end = starts.partition_point(|start| *start < range.end);
-            for (&start, chunk) in starts.iter().zip(chunks).take(end).skip(first) {
+            let have_same_start =
+                |a: &Element, b: &Element| chunk_start(a.borrowed()) == chunk_start(b.borrowed());
+            for patched in chunks.get(first..end)?.chunk_by(have_same_start) {
+                let (start, mut bytes) = (chunk_start(patched[0].borrowed())?, [0; CHUNK]);
+                patched.iter().try_for_each(|it| copy_chunk(it.borrowed(), start, &mut bytes))?;
                 let (from, to) = (start.max(range.start), (start + CHUNK).min(range.end));
-                commands.push((loader.fill)(key, from, &chunk.value[from - start..to - start]));
+                commands.push((loader.fill)(key, from, &bytes[from - start..to - start]));
             }
         }
         Some(commands)
@@ -162,17 +168,27 @@ pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUN
     (0..).step_by(CHUNK).zip(chunks).filter(|(_, chunk)| *chunk != [0; CHUNK])
 }
 
-/// The position of the first byte of a chunk. `None` if the chunk is malformed.
+/// The position of the first byte of a chunk, or of the chunk of a patch. `None` if it is malformed.
 pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     let start = usize::try_from(position(chunk.suffix())?).ok()?;
-    (start.is_multiple_of(CHUNK) && start < MAX_BODY && chunk.value.len() == CHUNK).then_some(start)
+    let is_valid = match start % CHUNK {
+        0 => chunk.value.len() == CHUNK,
+        PATCH_OFFSET => Patch::decode(chunk.value).is_some(),
+        _ => false,
+    };
+    (is_valid && start < MAX_BODY).then_some(start - start % CHUNK)
 }
 
 /// Copies the overlap of a chunk into `part`, which begins at byte `at` of the body. `None` if the chunk is
-/// malformed, or outside of the part.
+/// malformed, or outside of the part. A patch is applied, so it must follow its chunk.
 pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
     let start = chunk_start(chunk)?;
     let (from, to) = (start.max(at), (start + CHUNK).min(at + part.len()));
-    (from < to)
-        .then(|| part[from - at..to - at].copy_from_slice(&chunk.value[from - start..to - start]))
+    (from < to).then(|| match Patch::decode(chunk.value) {
+        Some(patch) => {
+            let bits = patch.bits().filter(|(byte, _)| (from..to).contains(&(start + byte)));
+            bits.for_each(|(byte, mask)| part[start + byte - at] ^= mask);
+        }
+        None => part[from - at..to - at].copy_from_slice(&chunk.value[from - start..to - start]),
+    })
 }

@@ -7,7 +7,7 @@ use aryavarth_topology::Slot;
 use proptest::prelude::*;
 
 use super::*;
-use crate::elements::{CollectionId, Element, Scattered, root};
+use crate::elements::{CollectionId, Element, ElementRef, Scattered, root};
 use crate::footprint::{self, Measured};
 use crate::rdb::{self, Object};
 use crate::types::{self, ModuleType, ValueType};
@@ -97,18 +97,39 @@ proptest! {
     #[test]
     fn an_open_body_is_like_a_vector(
         mut expected in prop::collection::vec(0..2_u8, 0..3 * CHUNK),
-        writes in prop::collection::vec((0..6 * CHUNK, prop::collection::vec(0..2_u8, 0..2 * CHUNK)), 1..8),
+        writes in prop::collection::vec(
+            (0..6 * CHUNK, prop_oneof![0..40_usize, 0..2 * CHUNK].prop_flat_map(|length| prop::collection::vec(0..2_u8, length))),
+            1..16,
+        ),
     ) {
-        let (mut body, mut stored) = (OpenBody::of(&expected), BTreeMap::new());
+        let (mut body, mut stored) = (OpenBody::of(&expected), BTreeMap::<usize, Vec<u8>>::new());
         expected.resize(8 * CHUNK, 0);
         for (at, bytes) in writes {
-            let load = |start| Ok::<_, Infallible>(*stored.get(&start).unwrap_or(&[0; CHUNK]));
+            let load = |start| {
+                let bytes = stored.get(&start).map_or([0; CHUNK], |it| it[..].try_into().unwrap());
+                let patch = stored.get(&(start + PATCH_OFFSET)).map(|it| Patch::decode(it).unwrap());
+                Ok::<_, Infallible>(Chunk::stored(bytes, patch.unwrap_or(Patch::EMPTY)))
+            };
             let (Ok(()), Ok(())) = (body.write(at, &bytes, load), expected.write(at, &bytes));
             let mut found = vec![9; expected.len() - at / 2];
             let Ok(()) = body.read(at / 2, &mut found, load);
             prop_assert_eq!(&found, &expected[at / 2..]);
-            stored.extend(body.changed(usize::MAX).map(|(at, it)| (at, it.try_into().unwrap())));
+            stored.extend(body.changed(usize::MAX).map(|(at, it)| (at, it.to_vec())));
+            let (id, mut copy) = (CollectionId::new(Slot::of(b"k"), 7), vec![0; expected.len() - at]);
+            for (position, value) in stored.range(at - at % CHUNK..) {
+                let key = &id.key(CHUNKS.main, &(*position as u64).to_be_bytes());
+                copy_chunk(ElementRef { key, value }, at, &mut copy).unwrap();
+            }
+            prop_assert_eq!(&copy, &expected[at..]);
             body = OpenBody::default();
         }
+    }
+}
+
+#[test]
+fn malformed_patches_are_refused() {
+    assert!(Patch::decode(&[0xff, 0x0f]).is_some());
+    for bytes in [&[0][..], &[0, 0x10], &[0; 50]] {
+        assert!(Patch::decode(bytes).is_none());
     }
 }
