@@ -12,4 +12,5 @@ mod models;
 mod named;
 mod stepped_log;
 mod stream_pieces;
+mod strings;
 mod work;
