@@ -37,6 +37,10 @@ impl BlockTimeout {
     /// # Errors
     /// If it is not a number, negative, or out of range.
     pub fn seconds(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
+        // Most clients send whole seconds, which need no arithmetic of `long double`.
+        if let Some(seconds) = integer::parse_i64(arg).and_then(|it| u32::try_from(it).ok()) {
+            return BlockTimeout::of(i64::from(seconds) * 1000);
+        }
         let number = Float::parse(arg);
         let number =
             number.map_err(|_| CommandError::text("ERR timeout is not a float or out of range"))?;
