@@ -130,8 +130,8 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
             push_message(state, why);
             return true;
         }
-        // Not borrowed from the cell, because an error of Lua would not drop the guard. Only the
-        // closure above writes to the reply, and no script runs while Lua copies it.
+        // Not borrowed from the cell, because an error of Lua would not drop the guard. Only
+        // functions that scripts call write to the buffer, and no script runs while Lua copies it.
         let reply: &[u8] = &*shared.reply.as_ptr();
         push_reply(state, reply, protocol);
         reply.first() == Some(&b'-')

@@ -11,7 +11,6 @@ use mlua::{ChunkMode, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString,
 
 use crate::convert;
 use crate::host::Host;
-use crate::json::SharedOptions;
 use crate::library::{FunctionInfo, Library};
 use crate::memory::{self, Allocator};
 use crate::native::message;
@@ -75,7 +74,6 @@ impl RunError {
 /// Runs scripts, one at a time.
 pub struct Interpreter {
     pub(crate) shared: Rc<Shared>,
-    json: SharedOptions,
     pub(crate) sandbox: Sandbox,
     /// Compiled scripts by their hash.
     scripts: BTreeMap<String, RegistryKey>,
@@ -119,7 +117,7 @@ impl Interpreter {
         let names = PINNED.iter().map(|name| lua.create_string(name));
         let pinned = names.collect::<mlua::Result<Vec<LuaString>>>()?;
         reserve_memory(&lua)?;
-        let (shared, json) = (Rc::new(Shared::new(limit)), SharedOptions::new());
+        let shared = Rc::new(Shared::new(limit));
         let globals = lua.globals();
         allowed::restrict(&lua, &shared)?;
         let place = Rc::new(Cell::new(None));
@@ -131,8 +129,8 @@ impl Interpreter {
         random::install(&lua, &globals.raw_get("math")?, &shared)?;
         let libraries = vec![
             ("redis", redis::for_scripts(&lua, &shared)?),
-            ("cjson", json::library(&lua, &json, &shared)?),
-            ("cmsgpack", msgpack::library(&lua, &shared)?),
+            ("cjson", json::library(&lua, &shared.json)?),
+            ("cmsgpack", msgpack::library(&lua)?),
             ("struct", structs::library(&lua, &shared)?),
             ("bit", bits::library(&lua)?),
         ];
@@ -152,7 +150,6 @@ impl Interpreter {
         unsafe { guards::watch(runner.state()) };
         Ok(Interpreter {
             shared,
-            json,
             sandbox,
             scripts: BTreeMap::new(),
             libraries: HashMap::new(),
@@ -293,12 +290,13 @@ impl Interpreter {
 
     /// Removes what a script has left behind.
     fn clean(&self) {
-        self.json.reset();
+        self.shared.json.reset();
         // It may take long until this thread runs another script.
         self.shared.free_buffers();
         if self.is_large() {
             // Lua does not collect garbage when an allocation exceeds the limit.
             let _ = self.lua.gc_collect();
+            self.shared.memory.release_free_blocks();
         }
         if self.shared.has_written_raw.replace(false) && self.sandbox.clean().is_err() {
             // Without memory, this is tried again after the next script.
@@ -384,6 +382,8 @@ unsafe extern "C-unwind" fn unprotected_error(state: *mut ffi::lua_State) -> c_i
 fn reserve_memory(lua: &Lua) -> mlua::Result<()> {
     // The stack of references, which does not shrink.
     drop(vec![lua.create_table()?; REFERENCES]);
+    // What the first call of a function in Rust needs. That may be the handler of a lack of memory.
+    lua.create_function(|_, ()| Ok(()))?.call::<()>(())?;
     // The list of free places in the registry.
     drop(lua.create_registry_value(true)?);
     lua.expire_registry_values();

@@ -7,14 +7,16 @@ mod decode;
 mod encode;
 
 use std::cell::Cell;
+use std::ffi::c_int;
 use std::rc::Rc;
 
+use mlua::ffi::lua_State;
 use mlua::{LightUserData, Lua, Table, Value};
 
 use self::decode::Parser;
 use self::encode::Writer;
-use crate::native::{self, Failure, Returned, bad_argument};
-use crate::redis::Shared;
+use crate::native::{self, Returned, bad_argument};
+use crate::stack::{self, Scalar, Slot, Stack};
 
 /// What scripts can configure. It applies until the script ends.
 #[derive(Clone, Copy)]
@@ -75,42 +77,12 @@ fn null() -> Value {
     Value::LightUserData(LightUserData(std::ptr::null_mut()))
 }
 
-pub(crate) fn library(
-    lua: &Lua,
-    options: &SharedOptions,
-    state: &Rc<Shared>,
-) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("null", null())?;
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
-    let (shared, limits) = (options.clone(), Rc::clone(state));
-    let encode = native::function(lua, move |lua, arguments| {
-        if arguments.len() != 1 {
-            return Err(bad_argument(1, "encode", "expected 1 argument"));
-        }
-        let mut writer = Writer { out: Vec::new(), options: shared.0.get(), limits: &limits };
-        writer.write(&arguments.get(1)?, 0)?;
-        Ok(Returned::One(Value::String(lua.create_string(&writer.out)?)))
-    })?;
-    library.raw_set("encode", encode)?;
-    let (shared, limits) = (options.clone(), Rc::clone(state));
-    let decode = native::function(lua, move |lua, arguments| {
-        if arguments.len() != 1 {
-            return Err(bad_argument(1, "decode", "expected 1 argument"));
-        }
-        let text = arguments.string(lua, 1, "decode")?;
-        let text = text.as_bytes();
-        if text.len() >= 2 && text[..2].contains(&0) {
-            let why = "JSON parser does not support UTF-16 or UTF-32";
-            return Err(Failure::Message(why.to_owned()));
-        }
-        let max_depth = shared.0.get().read_depth;
-        let (position, depth, limits) = (0, 0, &*limits);
-        let parser = Parser { lua, limits, text: &text, position, depth, max_depth };
-        Ok(Returned::One(parser.document()?))
-    })?;
-    library.raw_set("decode", decode)?;
+    stack::install(lua, &library, &[("encode", encode), ("decode", decode)])?;
     configure(lua, &library, options)?;
     let all = library.clone();
     let new = native::function(lua, move |lua, _| {
@@ -125,6 +97,36 @@ pub(crate) fn library(
     })?;
     library.raw_set("new", new)?;
     Ok(library)
+}
+
+unsafe extern "C-unwind" fn encode(state: *mut lua_State) -> c_int {
+    // SAFETY: only scripts call this, and no value of this library needs to be dropped.
+    let (stack, out) = unsafe { Stack::enter(state) };
+    let value = only_argument(stack, "encode");
+    Writer { stack, out, options: stack.shared.json.0.get() }.write(value, 0);
+    stack.push(Scalar::Text(out));
+    1
+}
+
+unsafe extern "C-unwind" fn decode(state: *mut lua_State) -> c_int {
+    // SAFETY: as in `encode`.
+    let (stack, string) = unsafe { Stack::enter(state) };
+    only_argument(stack, "decode");
+    let text = stack.text_argument();
+    if text.len() >= 2 && text[..2].contains(&0) {
+        stack.fail("JSON parser does not support UTF-16 or UTF-32");
+    }
+    let max_depth = stack.shared.json.0.get().read_depth;
+    Parser { stack, string, text, position: 0, depth: 0, max_depth }.document();
+    1
+}
+
+fn only_argument<'s>(stack: Stack<'s>, function: &str) -> Slot<'s> {
+    let mut arguments = stack.arguments();
+    match (arguments.next(), arguments.next()) {
+        (Some(only), None) => only,
+        _ => stack.fail(format_args!("bad argument #1 to '{function}' (expected 1 argument)")),
+    }
 }
 
 /// Adds the functions that configure the others. Each returns the current value.

@@ -14,6 +14,7 @@
 //! | `allowed` | the list of the functions of Lua that exist |
 //! | `sandbox` | the globals of scripts, which they cannot change |
 //! | `native` | functions in Rust that raise errors of Lua |
+//! | `stack` | reads and creates values on the stack of Lua, for `json` and `msgpack` |
 //! | `guards` | functions in front of those of Lua that could run without end |
 //! | `strings`, `patterns` | `string.find` and its relatives |
 //! | `run` | runs a compiled function |
@@ -44,6 +45,7 @@ mod redis;
 mod run;
 mod sandbox;
 mod script;
+mod stack;
 mod strings;
 mod structs;
 #[cfg(test)]

@@ -15,14 +15,17 @@
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
-use std::alloc::{self, Layout};
+mod free_lists;
+
+use std::alloc;
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
-use std::ptr;
+use std::ptr::{self, NonNull};
 use std::rc::Rc;
 
 use mlua::ffi::{self, lua_State};
 
+use self::free_lists::{FreeLists, layout};
 use crate::redis::Shared;
 
 /// Number of instructions between two checks while all blocks are short.
@@ -36,6 +39,10 @@ const LONG: usize = 4 << 10;
 const ALWAYS_ALLOCATED: usize = 64;
 /// At least this part of the limit is allocated between two collections, which bounds their cost.
 const SMALLEST_PART: usize = 64;
+/// Bytes of free blocks that are kept: a little more than short scripts leave between two collections.
+const MAX_FREE: usize = 1 << 20;
+/// The same as a part of the limit, which does not count them.
+const FREE_PART: usize = 16;
 
 pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 
@@ -55,6 +62,7 @@ pub(crate) enum Refusable {
 pub(crate) struct Memory {
     used: Cell<usize>,
     limit: usize,
+    free: FreeLists,
     /// Bytes in use above which the next check collects garbage.
     collect_above: Cell<usize>,
     /// Bytes in long blocks.
@@ -79,6 +87,7 @@ impl Memory {
         Memory {
             used: Cell::new(0),
             limit,
+            free: FreeLists::new(MAX_FREE.min(limit / FREE_PART)),
             collect_above: Cell::new(limit / 2),
             long: Cell::new(0),
             longest: Cell::new(0),
@@ -143,6 +152,11 @@ impl Memory {
         let half_of_rest = self.limit.saturating_sub(live) / 2;
         self.collect_above.set(live + half_of_rest.max(self.limit / SMALLEST_PART));
         result
+    }
+
+    /// Returns the free blocks to the global allocator, so that they do not keep its heap from shrinking.
+    pub(crate) fn release_free_blocks(&self) {
+        self.free.clear();
     }
 
     /// Maximum size of a buffer outside of Lua whose content becomes a value of Lua.
@@ -299,27 +313,35 @@ unsafe extern "C" fn allocate(
 ) -> *mut c_void {
     // SAFETY: `install` has passed the pointer. Only shared references exist.
     let memory = unsafe { &(*shared.cast::<Shared>()).memory };
-    let old = if block.is_null() { 0 } else { old };
-    let layout = |size| Layout::from_size_align(size, ffi::SYS_MIN_ALIGN);
-    let (Ok(old_layout), Ok(new_layout)) = (layout(old), layout(new)) else {
+    let block = NonNull::new(block.cast::<u8>());
+    let old = if block.is_some() { old } else { 0 };
+    if new == 0 {
+        if let Some(block) = block {
+            // SAFETY: Lua passes a block of the global allocator with its size.
+            unsafe { memory.free.free(block, old) };
+            memory.count(old, 0);
+        }
+        return ptr::null_mut();
+    }
+    let (Some(old_layout), Some(new_layout)) = (layout(old), layout(new)) else {
         return ptr::null_mut();
     };
     if !memory.admits(old, new) {
         memory.note_lack();
         return ptr::null_mut();
     }
-    let resized: *mut u8 = match (old, new) {
-        (0, 0) => return ptr::null_mut(),
+    let resized = match (block, memory.free.take(new)) {
+        (None, Some(kept)) => kept.as_ptr(),
         // SAFETY: the size is not zero.
-        (0, _) => unsafe { alloc::alloc(new_layout) },
-        (_, 0) => {
-            // SAFETY: Lua passes a block of the global allocator with its size.
-            unsafe { alloc::dealloc(block.cast(), old_layout) };
-            memory.count(old, 0);
-            return ptr::null_mut();
-        }
+        (None, None) => unsafe { alloc::alloc(new_layout) },
+        // SAFETY: as above. These are two blocks with `old` and `new` bytes.
+        (Some(block), Some(kept)) => unsafe {
+            kept.copy_from_nonoverlapping(block, old.min(new));
+            memory.free.free(block, old);
+            kept.as_ptr()
+        },
         // SAFETY: as above.
-        _ => unsafe { alloc::realloc(block.cast(), old_layout, new) },
+        (Some(block), None) => unsafe { alloc::realloc(block.as_ptr(), old_layout, new) },
     };
     if !resized.is_null() {
         memory.count(old, new);

@@ -39,6 +39,11 @@ pub(crate) fn general(number: f64, precision: usize) -> String {
     if !number.is_finite() {
         return argument(number);
     }
+    // Zero may have a sign.
+    let is_short = |whole: &i64| *whole != 0 && (whole.abs().ilog10() as usize) < precision;
+    if let Some(whole) = whole(number).filter(is_short) {
+        return whole.to_string();
+    }
     let sign = if number.is_sign_negative() { "-" } else { "" };
     let (digits, exponent) = digits(&format!("{:.*e}", precision - 1, number.abs()));
     let digits = match digits.trim_end_matches('0') {
@@ -151,6 +156,9 @@ mod tests {
             (1e20, "1e+20"),
             (1.0 / 3.0, "0.33333333333333"),
             (100.0, "100"),
+            (-99_999_999_999_999.0, "-99999999999999"),
+            (1e14, "1e+14"),
+            (-0.0, "-0"),
             (9_007_199_254_740_992.0, "9.007199254741e+15"),
             (123_456_789_012_345.0, "1.2345678901234e+14"),
             (0.0001, "0.0001"),

@@ -11,6 +11,7 @@ use mlua::{Function, Lua, Table, Value};
 
 use crate::guards::COPIED_AT_ONCE;
 use crate::host::{Host, HostSlot, LogLevel, Verdict};
+use crate::json::SharedOptions;
 use crate::library::{FunctionInfo, check_name};
 use crate::memory::{CHECK_INTERVAL, Memory};
 use crate::native::{self, Arguments, Failure, NativeResult, Returned, as_number};
@@ -71,13 +72,14 @@ pub(crate) struct Shared {
     pub has_written_raw: Cell<bool>,
     /// Reused for commands.
     pub words: RefCell<OwnedRequest>,
-    /// Reused for replies of commands.
+    /// Reused for replies of commands, and by `cjson` and `cmsgpack`.
     pub reply: RefCell<Vec<u8>>,
     /// Steps of work since the host was last asked because of them.
     steps: Cell<usize>,
     /// Instructions since the host was last asked because of them.
     instructions: Cell<usize>,
     pub memory: Memory,
+    pub json: SharedOptions,
 }
 
 impl Shared {
@@ -94,6 +96,7 @@ impl Shared {
             steps: Cell::new(0),
             instructions: Cell::new(0),
             memory: Memory::new(memory),
+            json: SharedOptions::new(),
         }
     }
 
@@ -184,7 +187,7 @@ impl Shared {
         self.extend(written, 0)
     }
 
-    /// Called for each element that a decoder creates. No instruction runs meanwhile, and `mlua`
+    /// Called for each element that `struct` creates. No instruction runs meanwhile, and `mlua`
     /// leaves several times its size as garbage.
     pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
         match self.memory.is_collection_due() {

@@ -1,21 +1,19 @@
 //! Parses JSON into values of Lua.
 
-use mlua::{Lua, Table, Value};
-
-use super::null;
-use crate::native::Failure;
 use crate::number::parse_prefix;
-use crate::redis::Shared;
+use crate::stack::{Scalar, Stack, TableSlot};
 
 pub(super) struct Parser<'t> {
-    pub(super) lua: &'t Lua,
-    pub(super) limits: &'t Shared,
+    pub(super) stack: Stack<'t>,
+    /// The content of the last `Token::String`.
+    pub(super) string: &'t mut Vec<u8>,
     pub(super) text: &'t [u8],
     pub(super) position: usize,
     pub(super) depth: usize,
     pub(super) max_depth: usize,
 }
 
+#[derive(Clone, Copy)]
 enum Token {
     ObjectBegin,
     ObjectEnd,
@@ -24,7 +22,7 @@ enum Token {
     Colon,
     Comma,
     End,
-    String(Vec<u8>),
+    String,
     Number(f64),
     Boolean(bool),
     Null,
@@ -34,7 +32,7 @@ enum Token {
 
 impl Token {
     /// The name in messages.
-    fn name(&self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Token::ObjectBegin => "T_OBJ_BEGIN",
             Token::ObjectEnd => "T_OBJ_END",
@@ -43,7 +41,7 @@ impl Token {
             Token::Colon => "T_COLON",
             Token::Comma => "T_COMMA",
             Token::End => "T_END",
-            Token::String(_) => "T_STRING",
+            Token::String => "T_STRING",
             Token::Number(_) => "T_NUMBER",
             Token::Boolean(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
@@ -56,12 +54,13 @@ impl Token {
 type Placed = (Token, usize);
 
 impl Parser<'_> {
-    pub(super) fn document(mut self) -> Result<Value, Failure> {
+    /// Pushes the value of the text.
+    pub(super) fn document(mut self) {
         let first = self.next();
-        let value = self.value(first)?;
+        self.value(first);
         match self.next() {
-            (Token::End, _) => Ok(value),
-            other => Err(unexpected("the end", &other)),
+            (Token::End, _) => {}
+            other => self.unexpected("the end", other),
         }
     }
 
@@ -85,7 +84,7 @@ impl Parser<'_> {
             0 => return (Token::End, start),
             b'"' => {
                 let text = self.string();
-                let place = if matches!(text, Token::String(_)) { start } else { self.position };
+                let place = if matches!(text, Token::String) { start } else { self.position };
                 return (text, place);
             }
             _ => return (self.word(), start),
@@ -119,14 +118,14 @@ impl Parser<'_> {
     }
 
     fn string(&mut self) -> Token {
-        let mut text = Vec::new();
+        self.string.clear();
         self.position += 1;
         loop {
             match self.peek() {
                 0 => return Token::Invalid("unexpected end of string"),
                 b'"' => {
                     self.position += 1;
-                    return Token::String(text);
+                    return Token::String;
                 }
                 b'\\' => {
                     let escape = self.text.get(self.position + 1).copied().unwrap_or(0);
@@ -142,18 +141,21 @@ impl Parser<'_> {
                                 return Token::Invalid("invalid unicode escape code");
                             };
                             let mut buffer = [0; 4];
-                            text.extend_from_slice(letter.encode_utf8(&mut buffer).as_bytes());
+                            self.string
+                                .extend_from_slice(letter.encode_utf8(&mut buffer).as_bytes());
                             self.position += length;
                             continue;
                         }
                         _ => return Token::Invalid("invalid escape code"),
                     };
-                    text.push(byte);
+                    self.string.push(byte);
                     self.position += 2;
                 }
-                byte => {
-                    text.push(byte);
-                    self.position += 1;
+                _ => {
+                    let rest = &self.text[self.position..];
+                    let plain = memchr::memchr3(0, b'"', b'\\', rest).unwrap_or(rest.len());
+                    self.string.extend_from_slice(&rest[..plain]);
+                    self.position += plain;
                 }
             }
         }
@@ -176,81 +178,75 @@ impl Parser<'_> {
         Some((char::from_u32(letter)?, 12))
     }
 
-    fn value(&mut self, (token, place): Placed) -> Result<Value, Failure> {
-        self.limits.collect_if_due(self.lua)?;
-        self.limits.visit(0)?;
-        match token {
-            Token::String(text) => Ok(Value::String(self.lua.create_string(&text)?)),
-            Token::Number(number) => Ok(Value::Number(number)),
-            Token::Boolean(yes) => Ok(Value::Boolean(yes)),
-            Token::Null => Ok(null()),
+    fn value(&mut self, first: Placed) {
+        self.stack.count_decoded();
+        match first.0 {
+            Token::String => self.stack.push(Scalar::Text(self.string)),
+            Token::Number(number) => self.stack.push(Scalar::Number(number)),
+            Token::Boolean(yes) => self.stack.push(Scalar::Boolean(yes)),
+            Token::Null => self.stack.push(Scalar::Null),
             Token::ObjectBegin => self.nested(Parser::object),
             Token::ArrayBegin => self.nested(Parser::array),
-            other => Err(unexpected("value", &(other, place))),
+            _ => self.unexpected("value", first),
         }
     }
 
-    fn nested(
-        &mut self,
-        read: fn(&mut Self, &Table) -> Result<(), Failure>,
-    ) -> Result<Value, Failure> {
+    fn nested(&mut self, read: fn(&mut Self, TableSlot<'_>)) {
         self.depth += 1;
         if self.depth > self.max_depth {
             let (depth, position) = (self.depth, self.position);
-            return Err(Failure::Message(format!(
+            self.stack.fail(format_args!(
                 "Found too many nested data structures ({depth}) at character {position}"
-            )));
+            ));
         }
-        let table = self.lua.create_table()?;
-        read(self, &table)?;
+        self.stack.push_table(|table| read(self, table));
         self.depth -= 1;
-        Ok(Value::Table(table))
     }
 
-    fn object(&mut self, table: &Table) -> Result<(), Failure> {
+    fn object(&mut self, table: TableSlot<'_>) {
         let mut next = self.next();
         if matches!(next.0, Token::ObjectEnd) {
-            return Ok(());
+            return;
         }
         loop {
-            let key = match next {
-                (Token::String(key), _) => key,
-                other => return Err(unexpected("object key string", &other)),
-            };
+            match next {
+                (Token::String, _) => self.stack.push(Scalar::Text(self.string)),
+                other => self.unexpected("object key string", other),
+            }
             match self.next() {
                 (Token::Colon, _) => {}
-                other => return Err(unexpected("colon", &other)),
+                other => self.unexpected("colon", other),
             }
             let first = self.next();
-            let value = self.value(first)?;
-            table.raw_set(self.lua.create_string(&key)?, value)?;
+            self.value(first);
+            table.set_pushed();
             match self.next() {
-                (Token::ObjectEnd, _) => return Ok(()),
+                (Token::ObjectEnd, _) => return,
                 (Token::Comma, _) => next = self.next(),
-                other => return Err(unexpected("comma or object end", &other)),
+                other => self.unexpected("comma or object end", other),
             }
         }
     }
 
-    fn array(&mut self, table: &Table) -> Result<(), Failure> {
+    fn array(&mut self, table: TableSlot<'_>) {
         let mut next = self.next();
         if matches!(next.0, Token::ArrayEnd) {
-            return Ok(());
+            return;
         }
         for index in 1_usize.. {
-            let value = self.value(next)?;
-            table.raw_set(index, value)?;
+            self.stack.push(Scalar::Number(index as f64));
+            self.value(next);
+            table.set_pushed();
             match self.next() {
                 (Token::ArrayEnd, _) => break,
                 (Token::Comma, _) => next = self.next(),
-                other => return Err(unexpected("comma or array end", &other)),
+                other => self.unexpected("comma or array end", other),
             }
         }
-        Ok(())
     }
-}
 
-fn unexpected(expected: &str, (token, place): &Placed) -> Failure {
-    let (found, place) = (token.name(), place + 1);
-    Failure::Message(format!("Expected {expected} but found {found} at character {place}"))
+    fn unexpected(&self, expected: &str, (token, place): Placed) -> ! {
+        let (found, place) = (token.name(), place + 1);
+        self.stack.fail(format_args!("Expected {expected} but found {found} at character {place}"))
+    }
 }

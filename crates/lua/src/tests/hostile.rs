@@ -90,6 +90,24 @@ fn small_tables_of_a_decoder_are_limited() {
 }
 
 #[test]
+fn decoders_and_encoders_stay_within_the_stack_of_lua() {
+    for (work, expected) in [
+        (r"select('#', cmsgpack.unpack(('\1'):rep(7000)))", ":7000"),
+        (r"cmsgpack.unpack(('\1'):rep(9000))", "too many results"),
+        (r"cmsgpack.unpack(('\1'):rep(7900) .. ('\145'):rep(400) .. '\1')", "too many results"),
+        (r"#cmsgpack.pack({{{}}}, unpack({}, 1, 7900))", ":7903"),
+        (r"cmsgpack.unpack(('\145'):rep(501) .. '\1')", "Bad data format"),
+        (r"cmsgpack.unpack('\129\192\1')", "Bad data format"),
+        (r"cmsgpack.unpack('\129' .. cmsgpack.pack(0/0, 1))", "Bad data format"),
+        (r"cmsgpack.unpack_one('', 1e300)", "Start offset 1000"),
+        (r#"#cjson.encode(cjson.decode(('{"a":'):rep(1000) .. 1 .. ('}'):rep(1000)))"#, ":6001"),
+    ] {
+        let shown = run(&mut interpreter(), &format!("return {work}"), Protocol::Two);
+        assert!(shown.contains(expected), "{work}: {shown}");
+    }
+}
+
+#[test]
 fn memory_may_end_at_any_point_of_a_function() {
     for work in [
         "cjson.decode(cjson.encode({i, {a = 'b' .. i}}))",
