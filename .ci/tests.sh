@@ -153,7 +153,7 @@ exhaustive_compressed() {
 
 exhaustive_faults() {
     # Crashes of the server at every call; the step "tests" has tried only some of the calls.
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: scripts::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: divided:: scripts::
 }
 
 # Whole nodes under seeds. A failing one prints the command that replays it.

@@ -6,7 +6,7 @@ mod store;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use aryavarth::KvStore;
 use aryavarth_cluster::{Clustered, clock};
@@ -57,6 +57,8 @@ pub struct Data {
     is_sharded: bool,
     /// See [`unchanged`](crate::bookkeeping::unchanged).
     pub(crate) unchanged: Mutex<Range<u64>>,
+    /// How often a new name or deadline has copied a record of medium length.
+    pub(crate) copied_records: AtomicU32,
 }
 
 /// The fields of [`Data`] that its server creates.
@@ -89,6 +91,7 @@ impl Data {
             host: Box::new(host),
             lock_changes: AtomicU64::new(0),
             unchanged: Mutex::default(),
+            copied_records: AtomicU32::new(0),
             changes,
         }
     }

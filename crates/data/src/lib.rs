@@ -12,6 +12,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate")]
 #![allow(clippy::len_without_is_empty, reason = "a key never has an empty collection")]
 
+mod blocks;
 pub mod bookkeeping;
 mod caller;
 pub mod changes;

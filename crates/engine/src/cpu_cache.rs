@@ -15,6 +15,12 @@ pub fn prefetch(bytes: &[u8]) {
     });
 }
 
+/// As [`prefetch`], for as many bytes as a block of elements has.
+#[inline]
+pub fn prefetch_block(bytes: &[u8]) {
+    bytes.chunks(PREFETCHED_BYTES).take(3).for_each(prefetch);
+}
+
 /// Starts to load the line in which a value begins. Where that has no instruction, calls `load`.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]

@@ -74,13 +74,19 @@ impl fmt::Display for KeyspaceNumber {
 }
 
 /// A number of 4 bits that an application stores with a value, such as the type of the value. The
-/// store preserves it, and gives it no meaning.
+/// store preserves it. In an ordered keyspace, keys with the tags 5 and 6 need 24 more bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ValueTag(u8);
 
 impl ValueTag {
     /// The tag of values that are written without one: 0.
     pub const PLAIN: ValueTag = ValueTag(0);
+    /// In an ordered keyspace, an element of a collection. The index keeps the first 22 bytes of its key.
+    #[cfg_attr(not(feature = "server"), doc(hidden))]
+    pub const ELEMENT: ValueTag = ValueTag(5);
+    /// As [`ELEMENT`](ValueTag::ELEMENT), for as many elements as the first byte of the value says.
+    #[cfg_attr(not(feature = "server"), doc(hidden))]
+    pub const BLOCK: ValueTag = ValueTag(6);
     /// The largest number of a tag.
     pub const MAX: u8 = 15;
 

@@ -78,6 +78,8 @@ mod throttle;
 
 pub use compaction::{Compacted, Progress};
 pub use error::{Error, Result, SharedIoError};
+#[cfg(feature = "server")]
+pub use for_servers::*;
 pub use ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 pub use key::{FromKey, ToKey};
 pub use keyspaces::catalog::KeyspaceKind;
@@ -103,9 +105,6 @@ pub use store::typed::{StoredValue, TypedKeyspace};
 pub use store::verify::{VerifyReport, verify_directory};
 pub use store::{Entry, Keyspace, KvStore};
 
-#[cfg(feature = "server")]
-pub use for_servers::*;
-
 /// What only servers and command-line tools need. Not part of the stable API.
 #[cfg(feature = "server")]
 mod for_servers {
@@ -116,6 +115,7 @@ mod for_servers {
     pub use crate::log::misses::{Misses, Waiting, with_longest_record};
     pub use crate::log::reserve::Fullness;
     pub use crate::log::sections::SectionOf;
+    pub use crate::log::segment::ValuePart;
     pub use crate::names::{SEGMENTS, UNFINISHED_COPY, is_store_folder};
     pub use crate::options::Timekeeper;
     pub use crate::recovery::RecoveryReport;
@@ -129,7 +129,7 @@ mod for_servers {
     pub use crate::store::inspect::{BatchPlace, LogOperation, LogRecord, read_log};
     pub use crate::store::log_walk::{CurrentRecord, LogPosition, Visited, WalkStep};
     pub use crate::store::meter::{Meter, Weighed, Weight};
-    pub use crate::store::ordered::{End as RangeEnd, OrderedView};
+    pub use crate::store::ordered::{End as RangeEnd, Indexed, OrderedView, RecordsReader};
     pub use crate::store::quarantine::Quarantined;
     pub use crate::store::scan::{ScanPosition, Scanned};
     pub use crate::store::scrub::{CorruptContent, CorruptPlace, Repaired, Scrub};

@@ -210,9 +210,14 @@ impl Manifest {
     /// # Errors
     /// As [`decode`](Manifest::decode), and [`Error::Io`].
     pub fn load(disk: &dyn Disk, names: &Names) -> Result<Option<Manifest>> {
+        Ok(Manifest::load_with_version(disk, names)?.map(|(manifest, _)| manifest))
+    }
+
+    /// As [`load`](Manifest::load), with the version of the file.
+    pub fn load_with_version(disk: &dyn Disk, names: &Names) -> Result<Option<(Manifest, u16)>> {
         let path = names.manifest();
-        let bytes = read_file(disk, &path)?;
-        bytes.map(|bytes| Manifest::decode(&bytes, &path)).transpose()
+        let Some(bytes) = read_file(disk, &path)? else { return Ok(None) };
+        Ok(Some((Manifest::decode(&bytes, &path)?, u16::from_le_bytes([bytes[8], bytes[9]]))))
     }
 
     /// Replaces the manifest on disk. It is durable on return.
@@ -297,7 +302,7 @@ mod tests {
     fn what_is_encoded_is_decoded() {
         let compressed = Manifest { has_compression: true, ..sample() };
         for manifest in [sample(), with_keyspace(), with_removed_range(), compressed] {
-            assert_eq!(manifest.encode()[8..12], [8, 0, manifest.has_compression.into(), 0]);
+            assert_eq!(manifest.encode()[8..12], [9, 0, manifest.has_compression.into(), 0]);
             assert_eq!(Manifest::decode(&manifest.encode(), Path::new("m")).unwrap(), manifest);
         }
     }

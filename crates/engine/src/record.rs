@@ -432,6 +432,12 @@ impl Header {
         })
     }
 
+    /// As [`view`](Header::view), for `bytes` that end within a value which is not compressed.
+    pub fn view_start<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
+        let stored_length = (bytes.len() - self.key_range().end) as u32;
+        Header { stored_length, ..*self }.view(bytes).without_decompression()
+    }
+
     /// Replaces key and stored value in a corrupt record. `None` unless the checksum then matches, which
     /// proves that this was the original content.
     pub fn restored(

@@ -9,10 +9,12 @@ use aryavarth::{
 use aryavarth_heap::Exemption;
 use aryavarth_search::{Content, Source, Stored, Wanted};
 use aryavarth_topology::Slot;
-use aryavarth_values::elements::{self, CollectionId, MainParts, Part};
+use aryavarth_values::blocks::{self, Arrival};
+use aryavarth_values::elements::{self, CollectionId, ElementRef, MainParts, Part};
 use aryavarth_values::hash::Fields;
-use aryavarth_values::json;
-use aryavarth_values::types::ValueType;
+use aryavarth_values::json::tree::{self, Totals};
+use aryavarth_values::json::{self, Json};
+use aryavarth_values::types::{ModuleType, ValueType};
 
 use crate::error::Result;
 use crate::pending::Changed;
@@ -100,13 +102,17 @@ enum Found {
     SmallHash,
     LargeHash(CollectionId),
     Json(Vec<u8>),
+    LargeJson(CollectionId, Totals),
 }
 
 /// Whether a record is a document of such an index.
 pub(crate) fn is_document(source: Source, entry: &EntryRef<'_>) -> bool {
     match source {
         Source::Hash => ValueType::of(entry.tag, entry.value) == Some(ValueType::Hash),
-        Source::Json => json::text_of(entry.tag, entry.value).is_some(),
+        Source::Json => {
+            ValueType::of(entry.tag, entry.value)
+                == Some(ValueType::Module(ModuleType::of::<Json>()))
+        }
     }
 }
 
@@ -137,6 +143,7 @@ impl Moment<'_> {
             Found::Other => return Ok(None),
             Found::SmallHash | Found::LargeHash(_) => Content::Hash(gathered.fields),
             Found::Json(text) => Content::Json(text),
+            Found::LargeJson(id, totals) => Content::Json(self.text(id, totals, &mut gathered)?),
         };
         let content = gathered.is_complete.then_some(content);
         let (deadline, slot) = (gathered.deadline.map(|at| at.0), Slot::of(key).number());
@@ -160,6 +167,10 @@ impl Moment<'_> {
                 Vec::new()
             });
         }
+        if source == Source::Json {
+            let root = Totals::of_record(entry.tag, entry.value);
+            return root.map_or(Found::Other, |(id, totals)| Found::LargeJson(id, totals));
+        }
         if let Some(id) = CollectionId::of_record(entry.tag, entry.value) {
             return Found::LargeHash(id);
         }
@@ -171,37 +182,55 @@ impl Moment<'_> {
         Found::SmallHash
     }
 
+    /// Malformed nodes give an empty text, which is no JSON. So only this key fails, not the index.
+    fn text(
+        &self,
+        id: CollectionId,
+        totals: Totals,
+        gathered: &mut Gathered<'_>,
+    ) -> Result<Vec<u8>> {
+        if !gathered.may_copy(tree::Gathered::memory(totals) + totals.length) {
+            return Ok(Vec::new());
+        }
+        let mut nodes = tree::Gathered::new(totals);
+        self.each_element(tree::Gathered::keys(id), |node, _| {
+            nodes.add(node);
+            true
+        })?;
+        Ok(nodes.text().unwrap_or_default())
+    }
+
+    /// Reads the fields of a large hash, in the order of insertion if that is known.
     fn gather(
         &self,
         id: CollectionId,
         wanted: Wanted<'_>,
         gathered: &mut Gathered<'_>,
     ) -> Result<()> {
+        let mut arrivals = Vec::new();
+        let mut add = |field: ElementRef<'_>, arrival| {
+            let name = elements::name(field.suffix());
+            match elements::split_deadline(field.value) {
+                _ if field.is_in(Part::Names) => gathered.add(name, field.value, None),
+                Some((at, value)) if at > self.now => gathered.add(name, value, Some(at)),
+                _ => {}
+            }
+            arrivals.resize(gathered.fields.len(), arrival);
+            gathered.is_complete
+        };
         for part in [Part::Names, Part::Expiring] {
-            let add =
-                |to: &mut Gathered<'_>, name: &[u8], value: &[u8]| match elements::split_deadline(
-                    value,
-                ) {
-                    _ if part == Part::Names => to.add(name, value, None),
-                    Some((at, value)) if at > self.now => to.add(name, value, Some(at)),
-                    _ => {}
-                };
             let Wanted::Fields(names) = wanted else {
-                self.each_element(id.range(MainParts::only(part)), |key, value| {
-                    add(gathered, elements::name(elements::suffix(key)), value);
-                    gathered.is_complete
-                })?;
+                self.each_element(id.range(MainParts::only(part)), &mut add)?;
                 continue;
             };
-            for name in names {
-                let count = gathered.fields.len();
-                self.read(self.elements, &id.named_key(part, name), |entry| {
-                    // A read may be repeated.
-                    gathered.fields.truncate(count);
-                    add(gathered, name, entry.value);
-                })?;
+            for key in names.iter().map(|name| id.named_key(part, name)) {
+                let behind = [&key[..], &[0]].concat();
+                self.each_element(key..behind, &mut add)?;
             }
         }
+        let mut fields: Vec<_> = arrivals.into_iter().zip(gathered.fields.drain(..)).collect();
+        fields.sort_by_key(|(arrival, _)| *arrival);
+        gathered.fields.extend(fields.into_iter().map(|(_, field)| field));
         Ok(())
     }
 
@@ -243,22 +272,34 @@ impl Moment<'_> {
         })
     }
 
-    /// Calls `show` with the key and the value of each element, until it returns false.
+    /// Calls `show` with each element, until it returns false. A malformed block has none.
     fn each_element(
         &self,
         range: Range<Vec<u8>>,
-        mut show: impl FnMut(&[u8], &[u8]) -> bool,
+        mut show: impl FnMut(ElementRef<'_>, Arrival) -> bool,
     ) -> Result<()> {
+        let mut unpack = |key: &[u8], tag, value: &[u8]| {
+            let mut wants_more = true;
+            blocks::each_element(ElementRef { key, value }, tag, |element, arrival| {
+                let is_outside = !(&range.start[..]..&range.end[..]).contains(&element.key);
+                wants_more = wants_more && (is_outside || show(element, arrival));
+            });
+            wants_more
+        };
         let newer = self.uncommitted.records.get(&self.elements.number());
-        for entry in self.snapshot.range(self.elements, range.clone()) {
-            let entry = entry?;
-            let is_current = !newer.is_some_and(|newer| newer.contains_key(&entry.key));
-            if is_current && !show(&entry.key, &entry.value) {
+        let first = blocks::find(&self.snapshot, self.elements, &range.start)?;
+        let mut stored = self.snapshot.range(self.elements, &first[..]..&range.end[..]);
+        while let Some(entry) = stored.next_ref()? {
+            let is_current = !newer.is_some_and(|newer| newer.contains_key(entry.key));
+            if is_current && !unpack(entry.key, entry.tag, entry.value) {
                 return Ok(());
             }
         }
-        for (key, record) in newer.into_iter().flat_map(|newer| newer.range(range.clone())) {
-            if record.as_ref().is_some_and(|record| !show(key, &record.value)) {
+        let Some(newer) = newer else { return Ok(()) };
+        let part = elements::part_prefix(&range.start).to_vec();
+        let across = newer.range(part..range.start.clone()).rfind(|(_, record)| record.is_some());
+        for (key, record) in across.into_iter().chain(newer.range(range.clone())) {
+            if record.as_ref().is_some_and(|record| !unpack(key, record.tag, &record.value)) {
                 break;
             }
         }

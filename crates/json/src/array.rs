@@ -1,16 +1,18 @@
 //! Operations on one array. A negative index counts from the end.
 
+use std::ops::Range;
+
 use crate::size::Size;
 use crate::{Budget, JsonError, Value};
 
 /// The nearest position from 0 to `length`.
-pub(crate) fn position(index: i64, length: usize) -> usize {
+pub fn position(index: i64, length: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
     if index < 0 { length.saturating_sub(distance) } else { distance.min(length) }
 }
 
 /// The position of the nearest element. `None` if there are no elements.
-fn nearest(index: i64, length: usize) -> Option<usize> {
+pub fn nearest(index: i64, length: usize) -> Option<usize> {
     Some(position(index, length).min(length.checked_sub(1)?))
 }
 
@@ -52,10 +54,16 @@ pub fn trim(
     budget: &mut Budget<'_>,
 ) -> Result<(), JsonError> {
     budget.spend(elements.len())?;
-    let first = position(first, elements.len());
-    elements.truncate(nearest(last, elements.len()).map_or(0, |last| last + 1));
-    elements.drain(..first.min(elements.len()));
+    let kept = kept(first, last, elements.len());
+    elements.truncate(kept.end);
+    elements.drain(..kept.start);
     Ok(())
+}
+
+/// The positions that [`trim`] keeps.
+pub fn kept(first: i64, last: i64, length: usize) -> Range<usize> {
+    let end = nearest(last, length).map_or(0, |last| last + 1);
+    position(first, length).min(end)..end
 }
 
 /// The first position of `wanted` from `start` on, and before `end` unless that is 0. An integer

@@ -83,11 +83,11 @@ pub fn each<T>(
     budget: &mut Budget<'_>,
     edit: impl FnMut(&mut Value, usize, &mut Budget<'_>) -> Result<Option<T>, JsonError>,
 ) -> Result<Vec<Option<T>>, JsonError> {
-    each_of(root, path.steps(), budget, edit)
+    each_of((root, path.around), path.steps(), budget, edit)
 }
 
 fn each_of<T>(
-    root: &mut Value,
+    (root, around): (&mut Value, usize),
     steps: &[Step],
     budget: &mut Budget<'_>,
     mut edit: impl FnMut(&mut Value, usize, &mut Budget<'_>) -> Result<Option<T>, JsonError>,
@@ -97,7 +97,7 @@ fn each_of<T>(
     budget.reserve(&mut results, matches.0.len())?;
     results.resize_with(matches.0.len(), || None);
     spend_walk(root, budget)?;
-    matches.walk(root, 0, &mut |value, around, number| {
+    matches.walk(root, around, &mut |value, around, number| {
         results[number] = edit(value, around, budget)?;
         Ok(())
     })?;
@@ -175,7 +175,7 @@ fn add(
         let exists = !path.select_within(root, budget)?.is_empty();
         return if exists { Ok(false) } else { Err(JsonError::MissingElement) };
     };
-    let added = each_of(root, parent, budget, |value, around, budget| {
+    let added = each_of((root, path.around), parent, budget, |value, around, budget| {
         let Some(members) = value.as_object_mut().filter(|it| !it.contains_key(name)) else {
             return Ok(None);
         };

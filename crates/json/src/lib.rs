@@ -25,6 +25,6 @@ pub use serde_json::{Number, Value};
 pub use self::budget::{Budget, Need};
 pub use self::error::JsonError;
 pub use self::number::Arithmetic;
-pub use self::path::Path;
+pub use self::path::{Cover, Path};
 pub use self::size::{MAX_NESTING, Size, parsed_size};
-pub use self::text::{Layout, Selection, parse, parse_within, print, to_text};
+pub use self::text::{Layout, Selection, parse, parse_within, print, quoted, to_text};

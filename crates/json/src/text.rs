@@ -28,6 +28,11 @@ pub fn to_text(value: &Value) -> String {
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 
+/// The text of a name.
+pub fn quoted(name: &str) -> Vec<u8> {
+    serde_json::to_vec(name).expect("a vector accepts all bytes")
+}
+
 /// What is printed for the paths of a command.
 #[derive(Debug)]
 pub enum Selection<'v> {

@@ -3,6 +3,7 @@
 //! | word | arguments |
 //! |---|---|
 //! | `@bytes:N` | N bytes that are neither text nor compressible |
+//! | `@document:N` | a JSON document with N further members, N items and a long string |
 //! | `@empty` | the empty string |
 //! | `@members:FROM:N`, `@numbers:FROM:N` | N names from `mFROM` on, or N integers |
 //! | `@pairs:FROM:N:LENGTH` | N names, each with a value of this length |
@@ -32,6 +33,7 @@ fn expand_word(word: &str, model: u16) -> Result<Words> {
     Ok(match parts[..] {
         ["empty"] => vec![Vec::new()],
         ["bytes", _] => vec![bytes(number(1), 0)],
+        ["document", _] => vec![document(number(1)).into()],
         ["members", _, _] => range.map(name).collect(),
         ["numbers", _, _] => range.map(|at| at.to_string().into()).collect(),
         ["pairs", _, _, _] => range.flat_map(|at| [name(at), bytes(number(3), at)]).collect(),
@@ -45,6 +47,12 @@ fn expand_word(word: &str, model: u16) -> Result<Words> {
         ["script"] => vec![b"return redis.pcall(unpack(ARGV))".to_vec()],
         _ => return fault(format!("unknown word in the script: {word}")),
     })
+}
+
+pub fn document(count: usize) -> String {
+    let members: Vec<_> = (0..count).map(|at| format!("\"m{at}\":{at}")).collect();
+    let (members, items, text) = (members.join(","), "1,0.5,".repeat(count / 2), "é".repeat(count));
+    format!(r#"{{"id":3,"n":2,"t":true,"s":"{text}","l":[{items}2],"o":{{{members}}}}}"#)
 }
 
 fn bytes(length: usize, seed: usize) -> Vec<u8> {

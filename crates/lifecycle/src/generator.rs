@@ -109,7 +109,7 @@ impl<'a> Generator<'a> {
     /// Commands on a few keys of one family.
     fn burst(&mut self, family: &'static str, count: usize, lines: &mut Vec<String>) {
         (self.family, self.tag) = (family, self.pick(&TAGS));
-        self.large = self.pick(&[5, 20, 140, 600]);
+        self.large = self.pick(&[5, 20, 100, 140, 600]);
         lines.push(self.fill("SELECT database"));
         for _ in 0..count {
             let line = self.line();

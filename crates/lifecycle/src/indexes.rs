@@ -96,7 +96,10 @@ impl Indexes {
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
                 self.own_documents.insert(key.to_owned(), id as f64);
-                commands.push(words(&format!("JSON.SET {key} $ {{\"id\":{id}}}")));
+                // It stays one record, is divided by the change, or is divided at once.
+                let document = crate::arguments::document([0, 100, 600][id % 3]);
+                commands.push(words(&format!("JSON.SET {key} $ {document}")));
+                commands.push(words(&format!("JSON.SET {key} $.id {id}")));
             }
         }
         world.site.endpoint().connect()?.require(&commands).map(drop)

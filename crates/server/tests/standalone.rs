@@ -4,6 +4,8 @@
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
 mod attacks;
+#[path = "support/cost_table.rs"]
+mod cost_table;
 #[path = "support/embedded.rs"]
 mod embedded;
 mod hostile;

@@ -148,7 +148,7 @@ settings! {
         /// Memory for caching records, in the page cache and in the server; if the log is larger, hot
         /// records are cached singly; 0 for what is left of the container's or the machine's memory
         "memory-budget" memory_budget: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Memory for the index, which has an entry for each key and each element of a large
+        /// Memory for the index, which has an entry for each key and each record of a large
         /// collection; above it, a cache evicts keys, and other servers refuse commands that store
         /// something; 0 for what the container or the machine can spare
         "index-memory" index_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
@@ -407,8 +407,8 @@ settings! {
         "replica-priority" replica_priority: u32 = 100, [0, MAX_INT] "", Live;
         /// Whether these Sentinels should name this server to their clients
         "replica-announced" replica_announced: Switch = Switch::Yes, Live;
-        /// Largest hash that `OBJECT ENCODING` calls a listpack; such limits do not change how values
-        /// are stored
+        /// Largest hash that `OBJECT ENCODING` calls a listpack; with a raised limit, a hash or set
+        /// stays one record up to 4 KiB
         "hash-max-listpack-entries" hash_max_listpack_entries: usize = 512, [0, i64::MAX] "fields", Live;
         /// Longest field or value of such a hash
         "hash-max-listpack-value" hash_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;

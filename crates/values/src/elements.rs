@@ -1,5 +1,5 @@
-//! Large collections, which have a record for each element. Long strings are stored in the same
-//! way: their elements are [chunks](super::chunks).
+//! Large collections, whose elements have keys of their own. Short ones share records, see
+//! [`blocks`](super::blocks). The elements of a long string are [chunks](super::chunks).
 //!
 //! ```text
 //!  key of a client ─▶ root ─▶ elements, in the ordered keyspace `elements`
@@ -17,6 +17,8 @@
 
 mod agreement;
 mod check;
+mod compact;
+mod list;
 pub mod root;
 
 use std::ops::Range;
@@ -29,7 +31,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::agreement::{Balance, require};
 pub use self::agreement::{Contradiction, contradiction};
-use crate::stream::ElementKey;
+pub(crate) use self::compact::MAX_LISTPACK_TEXT;
+pub use self::compact::{Compact, CompactEncoding};
+pub use self::list::ElementList;
 
 /// Length of the braces, the slot tag and the number.
 const ID_LENGTH: usize = 4 + 8;
@@ -42,6 +46,11 @@ pub const MAX_NAME: usize = MAX_KEY_LENGTH - PREFIX_LENGTH - HASH_LENGTH;
 
 /// Maximum length of the key of an element besides its name, in bytes.
 pub const KEY_OVERHEAD: usize = PREFIX_LENGTH + HASH_LENGTH;
+
+/// Maximum length of a value that remains one record when a part of it changes, in bytes.
+pub const LONGEST_REWRITTEN: usize = 900;
+/// Minimum length of a collection that is divided even if it never changes, in bytes.
+pub const SHORTEST_DIVIDED: usize = 4 << 10;
 
 /// The kind of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,6 +77,8 @@ pub enum Part {
     Deadlines = 7,
     /// The chunks of a value of a [module type](crate::module), by [position](position_suffix).
     Body = 8,
+    /// The nodes of a [JSON document](crate::json::tree), by number.
+    Nodes = 9,
 }
 
 /// The parts that contain each element of a collection once: from `main` to `last`.
@@ -96,12 +107,6 @@ impl CollectionId {
         CollectionId { slot_tag: slot_tag(slot), number }
     }
 
-    /// The id of the same collection in a restored backup. `difference` must be random, and the
-    /// same for all collections of the backup.
-    pub fn renumbered(self, difference: u64) -> CollectionId {
-        CollectionId { number: self.number ^ difference, ..self }
-    }
-
     /// Whether the elements have the slot of this key. Not if a malformed root has a brace in its slot
     /// tag: then each element has another slot.
     pub fn shares_slot_with(self, key: &[u8]) -> bool {
@@ -124,6 +129,7 @@ impl CollectionId {
     }
 
     /// The collection of an element.
+    #[inline]
     pub fn of_element(key: &[u8]) -> Option<CollectionId> {
         let [b'{', first, second, b'}', rest @ ..] = key else { return None };
         let number = u64::from_be_bytes(*rest.first_chunk()?);
@@ -197,22 +203,6 @@ impl CollectionId {
     }
 }
 
-/// The key of the same element after [`CollectionId::renumbered`]. `None` if this is no key of an
-/// element.
-pub fn renumbered_key(key: &[u8], difference: u64) -> Option<Vec<u8>> {
-    let id = CollectionId::of_element(key)?;
-    Some(id.renumbered(difference).key_of_copy(key))
-}
-
-/// Whether the server removes other elements because of the one with this key: it removes the field
-/// of an expired [deadline](Part::Deadlines), and the pending entries of a
-/// [removed list](ElementKey::Removed).
-pub fn causes_removals(key: &[u8]) -> bool {
-    let element = ElementRef { key, value: &[] };
-    let is_removed_list = || matches!(ElementKey::parse(suffix(key)), Some(ElementKey::Removed(_)));
-    element.is_in(Part::Deadlines) || (element.is_in(Part::Stream) && is_removed_list())
-}
-
 /// The value of the [owner](Part::Owner) of a collection: the keyspace and the key of its root.
 pub fn owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
     [&keyspace.0.to_be_bytes(), key].concat()
@@ -224,7 +214,14 @@ pub fn read_owner(value: &[u8]) -> Option<(KeyspaceNumber, &[u8])> {
     Some((KeyspaceNumber(u16::from_be_bytes(*keyspace)), key))
 }
 
+/// The key of an element without its suffix.
+#[inline]
+pub fn part_prefix(key: &[u8]) -> &[u8] {
+    key.get(..PREFIX_LENGTH).unwrap_or(key)
+}
+
 /// The suffix of the key of an element.
+#[inline]
 pub fn suffix(key: &[u8]) -> &[u8] {
     key.get(PREFIX_LENGTH..).unwrap_or_default()
 }
@@ -236,6 +233,7 @@ pub fn name_suffix(name: &[u8]) -> Vec<u8> {
 }
 
 /// The name in a suffix that [`name_suffix`] has returned.
+#[inline]
 pub fn name(suffix: &[u8]) -> &[u8] {
     suffix.get(HASH_LENGTH..).unwrap_or_default()
 }
@@ -258,6 +256,7 @@ pub fn score_suffix(score: f64, member: &[u8]) -> Vec<u8> {
 }
 
 /// The score and the member in a suffix that [`score_suffix`] has returned.
+#[inline]
 pub fn score_and_member(suffix: &[u8]) -> Option<(f64, &[u8])> {
     let (score, member) = suffix.split_first_chunk()?;
     Some((unpack_score(*score), member))
@@ -271,6 +270,7 @@ pub fn pack_score(score: f64) -> [u8; 8] {
     (if is_negative { !bits } else { bits | 1 << 63 }).to_be_bytes()
 }
 
+#[inline]
 pub fn unpack_score(bytes: [u8; 8]) -> f64 {
     let bits = u64::from_be_bytes(bytes);
     let is_negative = bits >> 63 == 0;
@@ -290,13 +290,6 @@ pub fn position_suffix(position: u64) -> [u8; 8] {
 /// The position in a suffix that [`position_suffix`] has returned.
 pub fn position(suffix: &[u8]) -> Option<u64> {
     suffix.try_into().ok().map(u64::from_be_bytes)
-}
-
-/// Whether this is the key of an item of a list at a position that only `LINSERT` gives.
-#[inline]
-pub fn is_inserted_item(key: &[u8]) -> bool {
-    key.get(ID_LENGTH) == Some(&(Part::Items as u8))
-        && position(suffix(key)).is_none_or(|at| !at.is_multiple_of(SPACING))
 }
 
 /// An element of a large collection.
@@ -329,11 +322,13 @@ pub struct ElementRef<'e> {
 }
 
 impl<'e> ElementRef<'e> {
+    #[inline]
     pub fn suffix(self) -> &'e [u8] {
         suffix(self.key)
     }
 
     /// Whether the element belongs to this part.
+    #[inline]
     pub fn is_in(self, part: Part) -> bool {
         self.key.get(ID_LENGTH) == Some(&(part as u8))
     }
@@ -394,9 +389,8 @@ mod tests {
             assert_eq!(CollectionId::of_root(&id.root()), Some(id));
             assert!(key < id.end(Part::Names) && id.end(Part::Names) < id.end_of_all());
             assert!(id.end(Part::Names) <= id.key(Part::Scores, &[]));
-            let copy = id.renumbered(3);
-            assert_eq!(renumbered_key(&key, 3), Some(copy.key(Part::Names, b"name")));
-            assert!(copy != id && copy.shares_slot_with(&key));
+
+            assert!(id.shares_slot_with(&key));
             let moved = id.moved_beside(b"other");
             assert!(
                 moved.shares_slot_with(b"other")
@@ -411,7 +405,6 @@ mod tests {
         let malformed = CollectionId { slot_tag: *b"}x", number: 1 };
         assert!(!malformed.shares_slot_with(b"}x"));
         assert_eq!(CollectionId::of_element(b"{ab}1234567"), None);
-        assert_eq!(renumbered_key(b"{ab}1234567", 1), None);
     }
 
     proptest! {

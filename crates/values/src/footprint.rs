@@ -8,7 +8,7 @@
 //! | value of a module type | its state and its whole body, also the chunks that are not stored |
 //!
 //! These are the most compact encodings of Redis, which its settings can extend to any length. So a
-//! collection counts about the same whether it has one record or one for each element.
+//! collection counts about the same whether it has one record or many.
 
 use aryavarth::{UnixMillis, ValueTag};
 
@@ -16,7 +16,7 @@ use crate::elements::{self, ElementRef, Part};
 use crate::module::Header;
 use crate::stream::{ElementKey, SentBy};
 use crate::types::{ValueType, is_root};
-use crate::{hash, integer, list, set, sorted_set};
+use crate::{blocks, hash, integer, list, set, sorted_set};
 
 /// What each key needs besides its name: the header of an object, and a place in a table.
 const KEY: u64 = 16;
@@ -55,7 +55,7 @@ impl<'a> Measured<'a> {
 
 /// Maximum length of a value with this tag whose size depends on its bytes.
 pub fn longest_needed(tag: ValueTag) -> usize {
-    if tag == ValueTag::PLAIN || tag == ValueType::Stream.tag() {
+    if [ValueTag::PLAIN, ValueTag::ELEMENT, ValueType::Stream.tag()].contains(&tag) {
         LONGEST_INTEGER
     } else if is_root(tag) {
         aryavarth::limits::MAX_VALUE_LENGTH
@@ -90,6 +90,18 @@ pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
 /// The size of the deadline of a key or a field.
 pub fn deadline<T>(deadline: Option<T>) -> u64 {
     deadline.map_or(0, |_| DEADLINE)
+}
+
+/// The size of the elements in a record of a large collection.
+pub fn record(key: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
+    if tag != ValueTag::BLOCK {
+        return element(key, value);
+    }
+    let mut size = 0;
+    blocks::each_element(ElementRef { key, value: value.bytes }, tag, |it, _| {
+        size += element(it.key, Measured::of(it.value));
+    });
+    size
 }
 
 /// The size of the element of a large collection with this key.

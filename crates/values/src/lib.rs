@@ -27,6 +27,7 @@
 pub mod append_only;
 pub mod bitfield;
 pub mod bits;
+pub mod blocks;
 pub mod bloom;
 pub mod catalog;
 pub mod chunks;

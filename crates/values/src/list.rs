@@ -18,7 +18,7 @@ use super::types::{Collection, Exchange, ValueType};
 const MAX_WIDTH: usize = 5;
 /// Maximum size, in bytes, of a list that Redis stores as a `listpack`: the default of
 /// `list-max-listpack-size`.
-const MAX_LISTPACK: usize = 8192;
+pub const MAX_LISTPACK: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -247,9 +247,6 @@ impl Collection for List {
     }
 
     fn scatter(&self, put: &mut Put<'_>) -> Scattered {
-        if self.is_compact() {
-            return Scattered::No;
-        }
         let positions = (MIDDLE..).step_by(SPACING as usize);
         positions
             .zip(self.items())

@@ -52,10 +52,13 @@ pub struct Table<T> {
 impl<T: Copy> Table<T> {
     /// An empty table with the strings in `bytes`, and memory for `length` elements.
     pub fn over(bytes: &[u8], length: usize) -> Table<T> {
+        // Most commands add an element or two.
+        let mut copy = Vec::with_capacity(bytes.len() + 128);
+        copy.extend_from_slice(bytes);
         Table {
-            bytes: bytes.to_vec(),
+            bytes: copy,
             // Each element has a byte or more, so malformed lengths allocate little.
-            rows: Vec::with_capacity(length.min(bytes.len())),
+            rows: Vec::with_capacity(length.min(bytes.len()) + 2),
             removed: 0,
             was_searched: false,
             index: None,

@@ -9,7 +9,11 @@ use aryavarth::{UnixMillis, ValueTag};
 use self::row::{CollectionFunctions, Functions};
 pub use self::row::{Length, Row, TypeInfo};
 pub use self::value_type::{ModuleType, ValueType, is_module, is_root};
-use crate::elements::{CollectionId, Element, MainParts, Part, Put, Scattered, root};
+use crate::blocks::Arrival;
+use crate::elements::{
+    CollectionId, Compact, CompactEncoding, Element, MainParts, Part, Put, Scattered, root,
+};
+use crate::json::{self, tree};
 use crate::module::{self, Header, ModuleValue};
 use crate::rdb::Object;
 use crate::{chunks, hash, integer};
@@ -37,8 +41,18 @@ pub trait Collection: Default {
         None
     }
 
-    /// Calls `put` with all elements that a large collection has in the store. A collection that
-    /// Redis would store in one piece always remains one record.
+    /// What the root must record if Redis would store the collection in one piece.
+    fn compact(&self) -> Option<Compact> {
+        None
+    }
+
+    /// Gives a [gathered](Collection::gather) collection the encoding that its root has recorded.
+    #[must_use]
+    fn into_compact(self, _encoding: CompactEncoding) -> Self {
+        self
+    }
+
+    /// Calls `put` with all elements that a large collection has in the store.
     fn scatter(&self, _put: &mut Put<'_>) -> Scattered {
         Scattered::No
     }
@@ -106,6 +120,7 @@ pub trait Exchange: Collection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Division {
     pub scattered: Scattered,
+    pub compact: Option<Compact>,
     /// When the last element expires, if all elements do.
     end: Option<UnixMillis>,
     /// The encoded header of a value of a module type, which its root keeps.
@@ -114,12 +129,24 @@ pub struct Division {
 
 impl Division {
     pub fn new(scattered: Scattered, end: Option<UnixMillis>) -> Division {
-        Division { scattered, end, header: None }
+        Division { scattered, compact: None, end, header: None }
+    }
+
+    /// Calls `put` with the elements of a collection.
+    pub fn of<C: Collection>(value: &C, put: &mut Put<'_>) -> Division {
+        Division { compact: value.compact(), ..Division::new(value.scatter(put), value.end()) }
+    }
+
+    /// A value of a module type that was scattered.
+    pub(crate) fn with_header(header: Vec<u8>) -> Division {
+        Division { scattered: Scattered::Yes, compact: None, end: None, header: Some(header) }
     }
 
     /// The root of the value, if its elements were stored with this id.
     pub fn root(&self, id: CollectionId) -> Vec<u8> {
-        self.header.as_ref().map_or_else(|| id.root_until(self.end), |it| id.module_root(it))
+        self.header
+            .as_ref()
+            .map_or_else(|| id.root_until(self.end, self.compact), |it| id.module_root(it))
     }
 }
 
@@ -166,10 +193,13 @@ pub fn scatter(tag: ValueTag, bytes: &[u8], put: &mut Put<'_>) -> Option<Divisio
         Functions::String => None,
         Functions::Collection(it) => (it.scatter)(bytes, put),
         Functions::Module(_) => {
+            if let Some(text) = json::text_of(tag, bytes) {
+                return Some(tree::scatter_unchecked_text(text, put));
+            }
             let (header, body) = Header::of_packed(bytes)?;
             let scattered = module::scatter(body, put);
             let header = (scattered == Scattered::Yes).then(|| header.encode());
-            Some(Division { scattered, end: None, header })
+            Some(Division { header, ..Division::new(scattered, None) })
         }
     }
 }
@@ -191,8 +221,17 @@ pub fn gather(
 ) -> Option<Vec<u8>> {
     match value_type {
         ValueType::String => chunks::join(elements),
-        _ => (collection(value_type)?.gather)(elements),
+        _ => (collection(value_type)?.gather)(elements, None),
     }
+}
+
+/// As [`gather`], for a compact collection.
+pub fn gather_compact(
+    value_type: ValueType,
+    compact: Compact,
+    elements: Vec<(Element, Arrival)>,
+) -> Option<Vec<u8>> {
+    (collection(value_type)?.gather)(&mut Compact::sorted(elements), Some(compact.encoding))
 }
 
 /// A stored value as plain data. `None` if it is malformed, of an unknown type, or the root of a

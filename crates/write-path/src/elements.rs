@@ -1,4 +1,4 @@
-//! Uncommitted changes of the elements of large collections.
+//! Uncommitted changes of the records of large collections: blocks and single elements.
 //!
 //! ```text
 //!  committed     a b c   e f      in the store
@@ -7,27 +7,25 @@
 //! ```
 //!
 //! The store may have applied some of the changes already. That makes no difference, because a change
-//! contains the new value of an element, not a difference.
+//! contains the new value of a record, not a difference.
 //!
-//! Most commands need single elements, and find their changes in the batches. Ranges and ranks need
-//! the changes [in order](order). The first command that needs this order creates it, and each
-//! change updates it. It is dropped when no command has used it between the ends of two batches.
+//! The first command that needs the changes [in order](order) creates this order, and each change
+//! updates it.
 
 mod order;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::ops::Bound;
 
-use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
+use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
 use aryavarth_containment::uncontained;
 use aryavarth_topology::ELEMENTS;
-use aryavarth_values::elements::{CollectionId, is_inserted_item};
-use aryavarth_values::list::End;
+use aryavarth_values::blocks;
+use aryavarth_values::elements::CollectionId;
 use aryavarth_values::stream::{BlockSummary, StreamId};
 
-pub use self::order::ElementOrder;
-use super::replaced::effect_of;
+use self::order::{Batches, RecordOrder};
+pub use self::order::{ChangedRecord, ChangedRecords};
 use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted};
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
@@ -54,11 +52,11 @@ pub struct Summary {
     pub batch: Option<BatchId>,
 }
 
-/// An uncommitted change of an element. `V` is `&[u8]` if the value is borrowed from the queue.
+/// An uncommitted change of a single element.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ElementChange<V = Vec<u8>> {
+pub struct ElementChange<'s> {
     /// `None` if the element is removed.
-    pub value: Option<V>,
+    pub value: Option<&'s [u8]>,
     pub batch: BatchId,
 }
 
@@ -66,12 +64,13 @@ pub struct ElementChange<V = Vec<u8>> {
 pub(super) struct UncommittedElements {
     /// The newest batch that changes elements. It may have completed.
     newest: BatchNumber,
-    /// The newest batch that may change an [inserted item](is_inserted_item) of a list.
-    newest_insertion: BatchNumber,
+
     /// `None` until a command needs it.
-    order: Option<ElementOrder>,
-    summaries: HashMap<CollectionId, Summary, BuildHasherDefault<IdHasher>>,
+    order: Option<RecordOrder>,
+    summaries: ById<Summary>,
 }
+
+type ById<T> = HashMap<CollectionId, T, BuildHasherDefault<IdHasher>>;
 
 /// Hashes [`CollectionId`]s, which contain random numbers.
 #[derive(Debug, Default)]
@@ -94,11 +93,11 @@ impl UncommittedElements {
     /// Called when the open batch was created outside of this queue, without
     /// [`State::cache_summary`].
     pub(super) fn take_over(&mut self, open: &Open) {
-        let Open { number, batch, overlay, .. } = open;
+        let Open { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
-            (self.newest, self.newest_insertion) = (*number, *number);
+            self.newest = *number;
             if let Some(order) = &mut self.order {
-                order.add_all(*number, batch, overlay);
+                order.add_all(*number, batch);
             }
             self.clear_summaries();
         }
@@ -108,14 +107,16 @@ impl UncommittedElements {
     /// then on. That does no harm: all batches that are computed from it fail, too, and so do the
     /// replies that depend on them.
     pub(super) fn retire(&mut self, batch: &WriteBatch, number: BatchNumber) {
-        let Some(order) = &mut self.order else { return };
-        let is_used = std::mem::take(&mut order.is_used);
-        if !is_used || self.newest <= number {
-            self.order = None;
-            return;
+        match &mut self.order {
+            Some(order) if self.newest > number => order.retire(number, batch),
+            Some(order) => order.clear(),
+            None => {}
         }
-        let elements = batch.operations().filter(|operation| operation.keyspace == KEYSPACE);
-        order.retire(number, elements.map(|operation| operation.key));
+    }
+
+    /// Called after operations have moved within their batch.
+    pub(super) fn drop_order(&mut self) {
+        self.order = None;
     }
 
     /// Called after uncommitted changes were taken back.
@@ -134,59 +135,43 @@ impl UncommittedElements {
 }
 
 impl State {
-    /// Sets an element in the open batch, or removes it if `value` is `None`. If possible, this
-    /// replaces an earlier change of the element: if many entries are added to the block of a stream,
-    /// the block is written once.
+    /// Sets a single element in the open batch, or removes a record if `value` is `None`.
     pub fn stage_element(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.change_element(key, value, None);
+        self.stage_record(key, blocks::single(key, value));
     }
 
-    /// As [`stage_element`](State::stage_element). `existed` is whether the element existed before,
-    /// if the caller knows it. Then no command needs to search for it.
-    pub fn change_element(&mut self, key: &[u8], value: Option<&[u8]>, existed: Option<bool>) {
-        uncontained(|| self.add_change(key, value, existed));
+    /// Changes a record of a collection in the open batch. This replaces an earlier change, unless that
+    /// precedes a savepoint: a block that gets many elements is written once.
+    pub fn stage_record(&mut self, key: &[u8], effect: Effect<'_>) {
+        uncontained(|| self.add_change(key, effect));
     }
 
-    fn add_change(&mut self, key: &[u8], value: Option<&[u8]>, existed: Option<bool>) {
-        let effect = effect_of(value);
-        let replaced = self.replaced_element(key, effect, existed);
-        if let Some(operation) = replaced.filter(|it| *it < self.open.before_request) {
-            self.open.replaced.save(&self.open.batch, operation);
-        }
-        let Open { number, batch, overlay, .. } = &mut self.open;
-        if !replaced.is_some_and(|operation| batch.replace(operation, effect)) {
-            if let Some(existed) = existed {
-                overlay.note_existed(batch.len(), existed);
+    fn add_change(&mut self, key: &[u8], effect: Effect<'_>) {
+        let Open { number, batch, overlay, fixed, before_request, replaced, .. } = &mut self.open;
+        let earlier = overlay.find(batch, KEYSPACE, key).filter(|operation| operation >= fixed);
+        if let Some(operation) = earlier {
+            if operation < *before_request {
+                replaced.save(batch, operation);
             }
+            match effect {
+                // Together, the two changes may add more than they remove.
+                Effect::Set { value, tag, expires_at }
+                    if effect.only_removes()
+                        && !batch.operation(operation).effect.only_removes() =>
+                {
+                    let mut value = value.to_vec();
+                    value[1] &= !Effect::AFTER_REMOVAL;
+                    batch.replace(operation, Effect::Set { value: &value, tag, expires_at });
+                }
+                _ => batch.replace(operation, effect),
+            }
+        } else {
             batch.in_keyspace(KEYSPACE).push(key, effect);
         }
         self.elements.newest = *number;
-        if is_inserted_item(key) {
-            self.elements.newest_insertion = *number;
-        }
         if let Some(order) = &mut self.elements.order {
-            order.add(*number, key, existed, effect != Effect::Remove);
+            order.add((*number, earlier.unwrap_or(batch.len() - 1)), key, effect);
         }
-    }
-
-    /// The operation of the open batch that another change of the same element may replace.
-    fn replaced_element(
-        &mut self,
-        key: &[u8],
-        effect: Effect<'_>,
-        existed: Option<bool>,
-    ) -> Option<usize> {
-        let Open { batch, fixed, overlay, .. } = &mut self.open;
-        let last = batch.len().checked_sub(1).filter(|last| *last >= *fixed)?;
-        let operation = batch.operation(last);
-        if operation.keyspace == KEYSPACE && operation.key == key {
-            return Some(last);
-        }
-        // A batch can replace a removal, or replace by a removal, only its last operation.
-        if effect == Effect::Remove || existed == Some(false) {
-            return None;
-        }
-        overlay.find(batch, KEYSPACE, key).filter(|operation| *operation >= *fixed)
     }
 
     /// Whether there may be uncommitted changes of elements.
@@ -194,13 +179,8 @@ impl State {
         self.is_uncommitted(self.elements.newest)
     }
 
-    /// Whether there may be uncommitted changes of [inserted items](is_inserted_item) of any list.
-    pub fn has_inserted_items(&self) -> bool {
-        self.is_uncommitted(self.elements.newest_insertion)
-    }
-
-    /// The newest uncommitted change of an element.
-    pub fn find_element(&mut self, key: &[u8]) -> Option<ElementChange<&[u8]>> {
+    /// The newest uncommitted change of an element that is never in a block.
+    pub fn find_element(&mut self, key: &[u8]) -> Option<ElementChange<'_>> {
         if !self.has_elements() {
             return None;
         }
@@ -212,67 +192,21 @@ impl State {
         Some(ElementChange { value, batch })
     }
 
-    /// The first uncommitted change in a range of keys that is not empty, or the last one. Also
-    /// returns its key.
-    pub fn next_element(
-        &mut self,
-        range: (Bound<&[u8]>, Bound<&[u8]>),
-        end: End,
-    ) -> Option<(Vec<u8>, ElementChange)> {
-        let key = self.element_order()?.next(range, end)?.to_vec();
-        let ElementChange { value, batch } = self.find_element(&key)?;
-        let value = value.map(<[u8]>::to_vec);
-        Some((key, ElementChange { value, batch }))
-    }
-
-    /// The uncommitted changes of elements in the order of their keys. `None` if there are none.
-    pub fn element_order(&mut self) -> Option<&ElementOrder> {
+    /// The uncommitted records of a collection. `None` if there are none.
+    pub fn changed_records(&mut self, id: CollectionId) -> Option<ChangedRecords<'_>> {
         if !self.has_elements() {
             return None;
         }
-        let known = self.elements.order.take();
-        let order = known.unwrap_or_else(|| self.order_elements());
-        let order = self.elements.order.insert(order);
-        (order.open, order.is_used) = (self.open.number, true);
-        Some(order)
-    }
-
-    fn order_elements(&self) -> ElementOrder {
-        let mut order = ElementOrder::after(BatchNumber(self.oldest_uncommitted().0 - 1));
-        for InFlight { proposed, overlay, .. } in &self.in_flight {
-            order.add_all(proposed.number, &proposed.batch, overlay);
-        }
-        let Open { number, batch, overlay, .. } = &self.open;
-        order.add_all(*number, batch, overlay);
-        order
-    }
-
-    /// Number of uncommitted effects, also on other keys than those of elements.
-    pub fn uncommitted_len(&self) -> usize {
-        let in_flight: usize = self.in_flight.iter().map(|it| it.proposed.batch.len()).sum();
-        in_flight + self.open.batch.len()
-    }
-
-    /// The key of the element that an uncommitted effect sets. `None` if the effect does something
-    /// else, or a later one changes the same element. The oldest effect has place 0.
-    pub fn element_set_at(&mut self, mut place: usize) -> Option<Vec<u8>> {
-        let in_flight = self.in_flight.iter().map(|it| (it.proposed.number, &*it.proposed.batch));
-        let open = (self.open.number, &self.open.batch);
-        let (number, batch) = in_flight.chain([open]).find(|(_, batch)| {
-            let is_in_batch = place < batch.len();
-            if !is_in_batch {
-                place -= batch.len();
+        let order = self.elements.order.get_or_insert_with(|| {
+            let mut order = RecordOrder::default();
+            for InFlight { proposed, .. } in &self.in_flight {
+                order.add_all(proposed.number, &proposed.batch);
             }
-            is_in_batch
-        })?;
-        let Operation { keyspace, key, effect } = batch.operation(place);
-        if keyspace != KEYSPACE || effect == Effect::Remove {
-            return None;
-        }
-        let key = key.to_vec();
-        let newest = self.find(KEYSPACE, &key)?;
-        let is_newest = newest.batch.number == number && newest.operation == place;
-        is_newest.then_some(key)
+            order.add_all(self.open.number, &self.open.batch);
+            order
+        });
+        order.sort(id, Batches(&self.in_flight, &self.open.batch)).then_some(())?;
+        self.elements.order.as_ref()?.of(self, id)
     }
 
     /// Passes the cached summary of a collection to `read`. Also returns the batch that has changed
@@ -293,7 +227,7 @@ impl State {
     }
 
     /// The oldest batch in flight, or the open one.
-    pub fn oldest_uncommitted(&self) -> BatchNumber {
+    fn oldest_uncommitted(&self) -> BatchNumber {
         self.in_flight.front().map_or(self.open.number, |it| it.proposed.number)
     }
 
@@ -336,28 +270,15 @@ mod tests {
     use aryavarth_values::elements::Part;
 
     use super::*;
-    use crate::Accepted;
-    use crate::BatchError;
-    use crate::Log;
-    use crate::Proposed;
-    use crate::QueueId;
-    use crate::WatchFlag;
-    use crate::WriteQueue;
     use crate::fake::write_queues;
+    use crate::{Accepted, BatchError, Log, Proposed, QueueId, WatchFlag, WriteQueue};
 
-    /// The keys of all items of the list with uncommitted changes.
+    /// The keys of the uncommitted records of a list, the removed ones last.
     fn changed_items(state: &mut State, id: CollectionId) -> Vec<Vec<u8>> {
-        let (mut keys, mut from, to) = (Vec::new(), id.key(Part::Items, &[]), id.end(Part::Items));
-        while let Some((key, change)) =
-            state.next_element((Bound::Excluded(&from), Bound::Excluded(&to)), End::Left)
-        {
-            let ElementChange { value, batch } = &change;
-            let change = ElementChange { value: value.as_deref(), batch: *batch };
-            assert_eq!(state.find_element(&key), Some(change));
-            keys.push(key.clone());
-            from = key;
-        }
-        keys
+        let Some(changed) = state.changed_records(id) else { return Vec::new() };
+        let (from, to) = (id.key(Part::Items, &[]), id.end(Part::Items));
+        let all = changed.set_in((&from, &to)).chain(changed.removed_in((&from, &to)));
+        all.map(|record| record.key.to_vec()).collect()
     }
 
     #[test]
@@ -411,50 +332,42 @@ mod tests {
         state.stage_element(&second, Some(b"e"));
         state.stage_element(&first, Some(b"longer"));
         state.undo_request(start);
-        assert_eq!(state.gathered(), before);
+        assert_eq!(state.gathered().0, before.0);
         for (key, value) in [(first, Some(&b"a"[..])), (second, Some(b"b")), (third, None)] {
             assert_eq!(state.find_element(&key).and_then(|change| change.value), value);
         }
     }
 
     #[test]
-    fn an_order_that_no_command_uses_is_dropped() {
+    fn a_completed_batch_leaves_the_order() {
         let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
         let queue = write_queues.of(QueueId::FIRST);
-        let propose = |suffix: &[u8]| {
+        for suffix in [1, 2, 1, 3] {
             let mut state = queue.lock();
-            state.stage_element(&id.key(Part::Items, suffix), Some(b"x"));
+            state.stage_element(&id.key(Part::Items, &[suffix]), Some(b"x"));
             state.propose_gathered();
-        };
-        (1..5).for_each(|number| propose(&[number]));
-        let order = || queue.lock().elements.order.as_ref().map(|order| order.is_used);
-        assert_eq!(order(), None);
-        assert_eq!(changed_items(&mut queue.lock(), id).len(), 4);
-        assert_eq!(order(), Some(true));
-        queue.completed(BatchNumber(1));
-        assert_eq!(order(), Some(false));
-        assert_eq!(changed_items(&mut queue.lock(), id).len(), 3);
-        queue.completed(BatchNumber(2));
-        queue.completed(BatchNumber(3));
-        assert_eq!(order(), None);
-        assert_eq!(changed_items(&mut queue.lock(), id).len(), 1);
+        }
+        for (completed, left) in (1..).zip([3, 2, 1, 0]) {
+            queue.completed(BatchNumber(completed));
+            assert_eq!(changed_items(&mut queue.lock(), id).len(), left);
+        }
     }
 
     #[test]
-    fn each_element_that_exists_is_set_at_one_place() {
-        let write_queues = write_queues(1);
+    fn each_element_that_exists_has_one_lot() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
         let mut state = write_queues.of(QueueId::FIRST).lock();
-        state.stage_element(b"a", Some(b"1"));
-        state.stage_element(b"b", Some(b"1"));
-        state.stage(KeyspaceNumber::DEFAULT, b"c", Effect::Remove);
+        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        state.stage_element(&first, Some(b"1"));
+        state.stage_element(&second, Some(b"1"));
         state.propose_gathered();
-        state.stage_element(b"d", Some(b"1"));
-        state.stage_element(b"a", Some(b"2"));
-        state.stage_element(b"b", None);
-        state.stage_element(b"d", Some(b"long"));
-        assert_eq!(state.uncommitted_len(), 7);
-        let places: Vec<_> = (0..8).filter_map(|place| state.element_set_at(place)).collect();
-        assert_eq!(places, [b"a", b"d"]);
+        state.stage_element(&third, Some(b"1"));
+        state.stage_element(&first, Some(b"2"));
+        state.stage_element(&second, None);
+        state.stage_element(&third, Some(b"long"));
+        let changed = state.changed_records(id).unwrap();
+        let drawn = (0..changed.lots()).filter_map(|lot| changed.with_lot(lot));
+        assert!(drawn.map(|(record, _)| record.key).eq([&third, &first]));
     }
 
     struct Full;

@@ -62,7 +62,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
 use self::elements::UncommittedElements;
-pub use self::elements::{ElementChange, ElementOrder, Summary};
+pub use self::elements::{ChangedRecord, ChangedRecords, ElementChange, Summary};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::locks::{Locked, Locks};
 pub use self::log::{Accepted, Log, Order, Proposed};

@@ -183,7 +183,7 @@ impl Observed {
 
     /// Whether the observer wants to know of all batches.
     #[inline]
-    pub(super) fn wants_all(&self) -> bool {
+    pub fn wants_all(&self) -> bool {
         self.wants_all.load(Ordering::Relaxed)
     }
 

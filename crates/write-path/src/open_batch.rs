@@ -23,6 +23,8 @@ const MAX_DESCRIBED: usize = 256 << 20;
 pub struct Savepoint {
     /// Number of operations before it.
     pub operations: usize,
+    /// The number of operations that were fixed before.
+    fixed: usize,
     notes: usize,
     described: usize,
     raised_watches: usize,
@@ -84,7 +86,8 @@ impl State {
                 Effect::Remove => None,
             };
             self.touched(keyspace, key, change);
-            if replaced.is_some_and(|number| self.open.batch.replace(number, effect)) {
+            if let Some(number) = replaced {
+                self.open.batch.replace(number, effect);
                 return Staged::Replaced;
             }
             self.open.batch.in_keyspace(keyspace).push(key, effect);
@@ -198,8 +201,14 @@ impl State {
 
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
-        self.open.fixed = self.open.batch.len();
-        self.position()
+        let savepoint = self.position();
+        self.open.fixed = savepoint.operations;
+        savepoint
+    }
+
+    /// Ends the newest savepoint. Later changes may replace earlier ones again.
+    pub fn release(&mut self, savepoint: Savepoint) {
+        self.open.fixed = self.open.fixed.min(savepoint.fixed);
     }
 
     /// Called before the first write of a request. Unlike after a [`savepoint`](State::savepoint), its changes
@@ -222,6 +231,7 @@ impl State {
     fn position(&self) -> Savepoint {
         Savepoint {
             operations: self.open.batch.len(),
+            fixed: self.open.fixed,
             notes: self.open.notes.len(),
             described: self.open.described,
             raised_watches: self.watches.raised(),
@@ -235,7 +245,7 @@ impl State {
         self.open.fixed = self.open.fixed.min(savepoint.operations);
         self.open.notes.truncate(savepoint.notes);
         self.open.described = savepoint.described;
-        self.open.overlay.truncate(savepoint.operations);
+        self.open.overlay.clear();
         self.watches.roll_back(savepoint.raised_watches);
         self.elements.forget();
     }

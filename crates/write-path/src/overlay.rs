@@ -2,9 +2,6 @@
 //!
 //! The first lookup builds the index, so plain `SET`s never pay for it.
 //!
-//! Also remembers which elements of large collections existed before the operations on them, so
-//! that the [order](super::elements) of these changes needs no search for them.
-//!
 //! # Invariants
 //! - The operations before `indexed` are in `slots`, each key with its newest one.
 //! - `slots` is empty or a power of two, at most half full.
@@ -22,27 +19,16 @@ const SLOTS_KEPT: usize = 1 << 13;
 pub struct Overlay {
     slots: Vec<u32>,
     indexed: usize,
-    /// For each operation, whether its element existed before. `None` if that is unknown; the last
-    /// ones may be missing.
-    existed: Vec<Option<bool>>,
 }
 
 impl Overlay {
     /// Whether it has allocated no memory.
     pub fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.existed.capacity() == 0
+        self.slots.is_empty()
     }
 
-    /// Clears it for the next batch.
+    /// Called for the next batch, and after this one has lost operations.
     pub fn clear(&mut self) {
-        self.truncate(0);
-        if self.existed.capacity() > SLOTS_KEPT {
-            self.existed = Vec::new();
-        }
-    }
-
-    /// Called after the batch has lost all operations but the first `count`.
-    pub fn truncate(&mut self, count: usize) {
         if self.indexed > 0 {
             self.slots.fill(0);
         }
@@ -50,19 +36,6 @@ impl Overlay {
         if self.slots.len() > SLOTS_KEPT {
             self.slots = Vec::new();
         }
-        self.existed.truncate(count);
-    }
-
-    /// Records whether the element existed before an operation. Must be called in the order of the
-    /// operations.
-    pub fn note_existed(&mut self, operation: usize, existed: bool) {
-        self.existed.resize(operation, None);
-        self.existed.push(Some(existed));
-    }
-
-    /// Whether the element existed before an operation, if that is known.
-    pub fn existed(&self, operation: usize) -> Option<bool> {
-        self.existed.get(operation).copied().flatten()
     }
 
     /// The newest operation of `batch` on `key`.
@@ -152,18 +125,5 @@ mod tests {
             overlay.clear();
             prop_assert_eq!(overlay.find(&batch, KeyspaceNumber::DEFAULT, &[1]), None);
         }
-    }
-
-    #[test]
-    fn it_knows_only_what_was_recorded_of_the_remaining_operations() {
-        let mut overlay = Overlay::default();
-        overlay.note_existed(1, true);
-        overlay.note_existed(3, false);
-        let known = |overlay: &Overlay| [0, 1, 2, 3, 4].map(|place| overlay.existed(place));
-        assert_eq!(known(&overlay), [None, Some(true), None, Some(false), None]);
-        overlay.truncate(3);
-        assert_eq!(known(&overlay), [None, Some(true), None, None, None]);
-        overlay.clear();
-        assert_eq!(known(&overlay), [None; 5]);
     }
 }

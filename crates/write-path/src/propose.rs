@@ -161,7 +161,8 @@ impl State {
                 && batch.operation(batch.len() - 1).keyspace != CHANGES.number
             {
                 // The last effect has moved.
-                overlay.truncate(operations - 1);
+                overlay.clear();
+                self.elements.drop_order();
             }
         }
         let has_records = batch.len() > operations;
@@ -233,7 +234,7 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effe
 /// disk still accepts them.
 fn without_records(batch: &WriteBatch, operations: usize, shard: ShardId) -> Option<WriteBatch> {
     let own = || batch.operations().take(operations);
-    let only_removes = own().all(|it| it.effect == Effect::Remove);
+    let only_removes = own().all(|it| it.effect.only_removes());
     let has_keys = own().any(|it| it.keyspace != CHANGES.number);
     (batch.len() > operations && only_removes && has_keys).then(|| {
         let mut removals = batch.clone();

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Effect, Operation, WriteBatch};
+use aryavarth::{Operation, WriteBatch};
 use aryavarth_cluster::{LocalShards, clock};
 use aryavarth_replication::{Backpressure, Basis, in_place};
 use aryavarth_topology::{CHANGES, Slot};
@@ -94,7 +94,7 @@ impl Log for RaftLog {
         }
         aryavarth::check_effects(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
-        let grows = |operation: Operation<'_>| operation.effect != Effect::Remove;
+        let grows = |operation: Operation<'_>| !operation.effect.only_removes();
         if proposed.batch.operations().any(grows) && !group.can_grow() {
             return Err(BatchError::DiskFull);
         }

@@ -1,58 +1,42 @@
 //! The changes of earlier requests that the current request has replaced in the open batch. With them, it can be
-//! undone, although many requests share one operation for the length of a collection.
+//! undone, although many requests share one operation for a block.
 
-use std::ops::Range;
-
-use aryavarth::{Effect, ValueTag, WriteBatch};
+use aryavarth::WriteBatch;
 
 /// Capacity that is kept for the next request, in bytes.
-const SPARE_CAPACITY: usize = 64 << 10;
+const SPARE_CAPACITY: u64 = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct ReplacedElements {
-    /// The number of each operation, and the place of its value in `values`. `None` for a removal.
-    operations: Vec<(usize, Option<Range<usize>>)>,
-    values: Vec<u8>,
+    /// The number of each operation, in ascending order, and its number in `effects`.
+    operations: Vec<(usize, usize)>,
+    effects: WriteBatch,
 }
 
 impl ReplacedElements {
-    /// Called before an operation may be replaced.
+    /// Called before an operation is replaced.
     pub fn save(&mut self, batch: &WriteBatch, number: usize) {
-        let start = self.values.len();
-        let value = match batch.operation(number).effect {
-            Effect::Set { value, .. } => {
-                self.values.extend_from_slice(value);
-                Some(start..self.values.len())
-            }
-            Effect::Remove => None,
-        };
-        self.operations.push((number, value));
+        if let Err(at) = self.operations.binary_search_by_key(&number, |(number, _)| *number) {
+            self.operations.insert(at, (number, self.effects.len()));
+            self.effects.push(&[], batch.operation(number).effect);
+        }
     }
 
-    /// Puts the operations back. The batch must have lost those of the request: only its last operation can
-    /// change its length.
+    /// Puts the operations back.
     pub fn restore(&mut self, batch: &mut WriteBatch) {
-        for (number, place) in self.operations.iter().rev() {
-            let effect = effect_of(place.clone().map(|place| &self.values[place]));
-            let is_restored =
-                batch.operation(*number).effect == effect || batch.replace(*number, effect);
-            assert!(is_restored, "the effect had this place before");
+        for (number, saved) in &self.operations {
+            batch.replace(*number, self.effects.operation(*saved).effect);
         }
         self.clear();
     }
 
     #[inline]
     pub fn clear(&mut self) {
-        if !self.operations.is_empty() {
+        if self.effects.bytes() > SPARE_CAPACITY {
+            *self = ReplacedElements::default();
+        } else if !self.operations.is_empty() {
             self.operations.clear();
-            self.values.clear();
-            self.values.shrink_to(SPARE_CAPACITY);
+            self.effects.clear();
         }
     }
-}
-
-/// The effect that sets an element, or removes it.
-pub(super) fn effect_of(value: Option<&[u8]>) -> Effect<'_> {
-    let set = |value| Effect::Set { value, tag: ValueTag::PLAIN, expires_at: None };
-    value.map_or(Effect::Remove, set)
 }

@@ -7,13 +7,12 @@
 //!
 //! If the import ends between them, the server removes the elements like those of a deleted collection.
 
-use aryavarth::{Keyspace, KvStore, ValueTag, WriteBatch};
+use aryavarth::{Effect, Keyspace, KvStore, ValueTag, WriteBatch};
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_values::elements::{CollectionId, Part, Scattered, owner};
+use aryavarth_values::blocks::Packer;
+use aryavarth_values::elements::{CollectionId, Part, SHORTEST_DIVIDED, Scattered, owner};
 use aryavarth_values::types::{self, ValueType, is_root};
 
-/// Maximum size of a collection that always remains one record, in bytes.
-const SMALL: usize = 4 << 10;
 /// Length of names and values after which a batch of elements is written, in bytes.
 const BATCH_BYTES: u64 = 4 << 20;
 
@@ -34,7 +33,7 @@ pub fn divide(
     keyspace: &Keyspace,
     (key, value, tag): (&[u8], &[u8], ValueTag),
 ) -> aryavarth::Result<Option<Root>> {
-    if value.len() < SMALL || tag == ValueTag::PLAIN || is_root(tag) {
+    if value.len() < SHORTEST_DIVIDED || tag == ValueTag::PLAIN || is_root(tag) {
         return Ok(None);
     }
     let Some(value_type) = ValueType::of(tag, value) else { return Ok(None) };
@@ -43,13 +42,18 @@ pub fn divide(
     let Ok(elements) = elements else { return Ok(None) };
     let id = CollectionId::new(Slot::of(key), fastrand::u64(..));
     let (mut batch, mut written) = (WriteBatch::new(), Ok(()));
-    let division = types::scatter(tag, value, &mut |part, suffix, value| {
-        batch.set(id.key(part, suffix), value);
+    let mut emit = |key: &[u8], effect: Effect<'_>| {
+        batch.push(key, effect);
         if batch.bytes() >= BATCH_BYTES && written.is_ok() {
             written = elements.write(&batch).map(drop);
             batch.clear();
         }
+    };
+    let mut packer = Packer::new(id);
+    let division = types::scatter(tag, value, &mut |part, suffix, value| {
+        packer.add(part, suffix, value, &mut emit)
     });
+    packer.finish(division.as_ref().and_then(|it| it.compact), &mut emit);
     written?;
     let Some(division) = division.filter(|division| division.scattered == Scattered::Yes) else {
         return Ok(None);

@@ -95,7 +95,7 @@ fn collections_of_a_server_are_whole() {
     assert_eq!(server.terminate(), Some(0));
 
     let elements: u64 = place.text(&["--keyspace", "elements", "count"]).trim().parse().unwrap();
-    assert!(elements >= 625, "the server has stored large collections as one record");
+    assert!(elements >= 100, "the server has stored large collections as one record");
     assert_eq!(place.text(&["count"]), "5\n");
     assert!(place.text(&["verify"]).ends_with("all intact\n"));
     assert_eq!(place.json(&["stats"])["keys"], 5);
@@ -125,7 +125,7 @@ fn collections_of_a_server_are_whole() {
     assert_eq!(call(&mut connection, "HLEN hash"), ":101");
     drop(connection);
     assert_eq!(server.terminate(), Some(0));
-    // 601 fields, items and members, sorted ones twice, and an owner for each collection.
-    assert_eq!(other.text(&["--keyspace", "elements", "count"]), "605\n");
+    // The blocks of 601 fields, items and members, and an owner for each collection.
+    assert_eq!(other.text(&["--keyspace", "elements", "count"]), "174\n");
     assert_eq!(other.json(&["get", "hash"])["value"]["more"], "1");
 }

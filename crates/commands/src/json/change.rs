@@ -7,12 +7,12 @@ use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
 use aryavarth_json::{Arithmetic, Budget, Path, Selection, Value, array, edit};
 use aryavarth_resp::{Args, Protocol, Reply};
-use aryavarth_values::json::Json;
 
 use super::document::{
-    self, Failure, NO_KEY, at_most, counted, integer, missing_or, open, operand, save, unexpected,
+    Failure, NO_KEY, Steps, at_most, integer, missing_or, open, operand, unexpected,
 };
 use super::inspect::show_number;
+use super::view::{Needs, View};
 
 const NOT_AN_ARRAY: &str = "not an array";
 
@@ -62,18 +62,26 @@ fn change<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     path: Option<&[u8]>,
-    edit: impl FnOnce(&mut Value, &Path, &mut Budget<'_>) -> Result<Vec<Option<T>>, Failure>,
+    needs: Needs<'_>,
+    edit: impl FnOnce(&mut Value, &View<'_>, &mut Budget<'_>) -> Result<Vec<Option<T>>, Failure>,
 ) -> Result<Results<T>, CommandError> {
-    let (found, mut value) = open(cx, key)?;
-    let Json(old) = found.ok_or(NO_KEY)?;
-    let (results, new) = counted(value.context(), |budget| {
-        let (path, mut root) =
-            (document::path(path, budget)?, aryavarth_json::parse_within(&old, budget)?);
-        let results = Results { of_matches: edit(&mut root, &path, budget)?, path };
-        let new = results.last().map(|_| aryavarth_json::print(&root, budget)).transpose()?;
-        Ok((results, new))
+    let (mut document, mut steps) = (open(cx, key)?, Steps::new());
+    if !document.exists() {
+        return Err(NO_KEY);
+    }
+    let path = steps.path(cx, path)?;
+    let view = View::load(cx, &mut document, &path, needs)?;
+    let (of_matches, new) = steps.count(cx, |budget| {
+        let mut root = aryavarth_json::parse_within(&view.text, budget)?;
+        let results = edit(&mut root, &view, budget)?;
+        let new = results.iter().any(Option::is_some).then(|| aryavarth_json::print(&root, budget));
+        Ok((results, new.transpose()?))
     })?;
-    new.map_or(Ok(()), |text| save(value, key, text)).map(|()| results)
+    if let Some(new) = new {
+        view.store(cx, &mut document, new)?;
+        document.save(cx, cx.spec.name)?;
+    }
+    Ok(Results { path, of_matches })
 }
 
 /// `JSON.NUMINCRBY`, `JSON.NUMMULTBY` and `JSON.NUMPOWBY key path number`
@@ -84,11 +92,11 @@ pub(super) fn compute(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (is_text, mut text) = (reply.protocol() == Protocol::Two, None);
-    let results = change(cx, &args[1], args.get(2), |root, path, budget| {
+    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
         let Value::Number(right) = operand(&args[3], budget)? else {
             return Err(CommandError::text("bad input number").into());
         };
-        let results = edit::each(root, path, budget, |value, _, _| {
+        let results = edit::each(root, &view.path, budget, |value, _, _| {
             let Value::Number(number) = value else { return Ok(None) };
             *number = arithmetic.apply(number, &right)?;
             Ok(Some(value.clone()))
@@ -97,11 +105,11 @@ pub(super) fn compute(
         if is_text {
             budget.allocate(results.len() * size_of::<&Value>())?;
             let all = results.iter().map(|it| it.as_ref().unwrap_or(&Value::Null));
-            let selection = match path.is_old() {
+            let selection = match view.path.is_old() {
                 true => Selection::One(
                     all.rev()
                         .find(|it| !it.is_null())
-                        .ok_or_else(|| missing_or(path, "does not contains a number"))?,
+                        .ok_or_else(|| missing_or(&view.path, "does not contains a number"))?,
                 ),
                 false => Selection::All(all.collect()),
             };
@@ -122,8 +130,8 @@ pub(super) fn toggle(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let results = change(cx, &args[1], args.get(2), |root, path, budget| {
-        Ok(edit::each(root, path, budget, |value, _, _| {
+    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
+        Ok(edit::each(root, &view.path, budget, |value, _, _| {
             let Value::Bool(is_set) = value else { return Ok(None) };
             *is_set = !*is_set;
             Ok(Some(*is_set))
@@ -144,9 +152,12 @@ pub(super) fn clear(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 3)?;
-    let results = change(cx, &args[1], args.get(2), |root, path, budget| {
-        Ok(edit::each(root, path, budget, |value, _, _| Ok(edit::clear(value).then_some(())))?)
-    })?;
+    let results =
+        change(cx, &args[1], args.get(2), Needs::All, |root, view, budget| {
+            Ok(edit::each(root, &view.path, budget, |value, _, _| {
+                Ok(edit::clear(value).then_some(()))
+            })?)
+        })?;
     reply.count(results.of_matches.iter().flatten().count());
     Ok(())
 }
@@ -159,16 +170,16 @@ pub(super) fn strappend(
 ) -> CommandResult {
     at_most(cx, args, 4)?;
     let (path, argument) = (args.get(2).filter(|_| args.len() == 4), &args[args.len() - 1]);
-    let results = change(cx, &args[1], path, |root, path, budget| {
+    let results = change(cx, &args[1], path, Needs::End, |root, view, budget| {
         let Value::String(suffix) = operand(argument, budget)? else {
             return Err(unexpected("string", &clipped(argument)).into());
         };
-        Ok(edit::each(root, path, budget, |value, _, budget| {
+        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
             let Value::String(text) = value else { return Ok(None) };
             // The string may double its capacity.
             budget.allocate(2 * suffix.len())?;
             text.push_str(&suffix);
-            Ok(Some(text.len()))
+            Ok(Some(view.omitted + text.len()))
         })?)
     })?;
     results.show(reply, "not a string", show_length)
@@ -203,13 +214,15 @@ fn insert(
     index: Option<i64>,
     texts: Args<'_>,
 ) -> Result<Results<usize>, CommandError> {
-    change(cx, &args[1], args.get(2), |root, path, budget| {
+    change(cx, &args[1], args.get(2), index.map_or(Needs::End, Needs::Gap), |root, view, budget| {
         let new = texts.iter().map(|text| aryavarth_json::parse_within(text, budget));
         let new = new.collect::<Result<Vec<Value>, _>>()?;
-        Ok(edit::each(root, path, budget, |value, around, budget| {
+        // The view of a long array is empty, and begins at the index if that is valid.
+        let index = index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
+        Ok(edit::each(root, &view.path, budget, |value, around, budget| {
             let Value::Array(elements) = value else { return Ok(None) };
             array::insert((elements, around), index, &new, budget)?;
-            Ok(Some(elements.len()))
+            Ok(Some(view.omitted + elements.len()))
         })?)
     })
 }
@@ -222,8 +235,8 @@ pub(super) fn arrpop(
 ) -> CommandResult {
     at_most(cx, args, 4)?;
     let index = args.get(3).map_or(Ok(-1), integer)?;
-    let results = change(cx, &args[1], args.get(2), |root, path, budget| {
-        Ok(edit::each(root, path, budget, |value, _, budget| {
+    let results = change(cx, &args[1], args.get(2), Needs::Item(index), |root, view, budget| {
+        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
             let Value::Array(elements) = value else { return Ok(None) };
             let element = array::pop(elements, index, budget)?;
             element.map(|it| aryavarth_json::print(&it, budget)).transpose().map(Some)
@@ -239,12 +252,13 @@ pub(super) fn arrtrim(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (first, last) = (integer(&args[3])?, integer(&args[4])?);
-    let results = change(cx, &args[1], args.get(2), |root, path, budget| {
-        Ok(edit::each(root, path, budget, |value, _, budget| {
-            let Value::Array(elements) = value else { return Ok(None) };
-            array::trim(elements, first, last, budget)?;
-            Ok(Some(elements.len()))
-        })?)
-    })?;
+    let results =
+        change(cx, &args[1], args.get(2), Needs::Trim(first, last), |root, view, budget| {
+            Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+                let Value::Array(elements) = value else { return Ok(None) };
+                array::trim(elements, first, last, budget)?;
+                Ok(Some(view.omitted + elements.len()))
+            })?)
+        })?;
     results.show(reply, NOT_AN_ARRAY, show_length)
 }

@@ -1,12 +1,11 @@
-//! Opens and saves a document, and counts the work on it.
+//! Opens a document, and counts the work on it.
 
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult, clipped};
-use aryavarth_data::handles::value::ValueAt;
+use aryavarth_data::handles::document::Document;
 use aryavarth_json::{Budget, JsonError, Need, Path, Value};
-use aryavarth_resp::{Args, cmd};
+use aryavarth_resp::Args;
 use aryavarth_values::integer::parse_i64;
-use aryavarth_values::json::Json;
 
 pub(super) const NO_KEY: CommandError =
     CommandError::text("ERR could not perform this operation on a key that doesn't exist");
@@ -37,40 +36,52 @@ impl From<JsonError> for Failure {
     }
 }
 
-/// Runs `work` with a budget that checks the memory of the command, and moves long work to another thread.
-pub(super) fn counted<R>(
-    cx: &mut Context<'_, '_>,
-    work: impl FnOnce(&mut Budget<'_>) -> Result<R, Failure>,
-) -> Result<R, CommandError> {
-    let mut refusal = None;
-    let mut grant = |need| {
-        let granted = match need {
-            Need::Time => cx.work().expect_much(),
-            Need::Memory(bytes) => cx.reserve(bytes),
+/// The steps that a command has left.
+pub(super) struct Steps(usize);
+
+impl Steps {
+    pub fn new() -> Steps {
+        Steps(usize::MAX)
+    }
+
+    /// Runs `work` with a budget that checks the memory of the command, and moves long work to another thread.
+    pub fn count<R>(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        work: impl FnOnce(&mut Budget<'_>) -> Result<R, Failure>,
+    ) -> Result<R, CommandError> {
+        let mut refusal = None;
+        let mut grant = |need| {
+            let granted = match need {
+                Need::Time => cx.work().expect_much(),
+                Need::Memory(bytes) => cx.reserve(bytes),
+            };
+            granted.map_err(|error| refusal = Some(error)).is_ok()
         };
-        granted.map_err(|error| refusal = Some(error)).is_ok()
-    };
-    let outcome = work(&mut Budget::new(&mut grant));
-    outcome.map_err(|Failure(error)| refusal.unwrap_or(error))
+        let mut budget = Budget::new(&mut grant).with_steps_left(self.0);
+        let outcome = work(&mut budget);
+        self.0 = budget.steps_left();
+        outcome.map_err(|Failure(error)| refusal.unwrap_or(error))
+    }
+
+    pub fn path(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        argument: Option<&[u8]>,
+    ) -> Result<Path, CommandError> {
+        self.count(cx, |budget| Ok(path(argument, budget)?))
+    }
+
+    pub fn parse(&mut self, cx: &mut Context<'_, '_>, text: &[u8]) -> Result<Value, CommandError> {
+        self.count(cx, |budget| Ok(aryavarth_json::parse_within(text, budget)?))
+    }
 }
 
-pub(super) fn open<'h, 'c, 's>(
-    cx: &'h mut Context<'c, 's>,
-    key: &'h [u8],
-) -> Result<(Option<Json>, ValueAt<'h, 'c, 's, Json>), CommandError> {
-    cx.value(key).map_err(|error| if error.is_wrong_type() { OTHER_TYPE } else { error })
-}
-
-/// Publishes the name of the command. Replicas get the whole text, so they evaluate no paths.
-pub(super) fn save(
-    mut value: ValueAt<'_, '_, '_, Json>,
-    key: &[u8],
-    text: Vec<u8>,
-) -> CommandResult {
-    let name = value.context().spec.name;
-    let event = if name == "json.forget" { "json.del" } else { name };
-    let document = Json(text);
-    value.save_as(&document, event, || vec![cmd("JSON.SET").arg(key).arg("$").arg(&document.0)])
+pub(super) fn open<'k>(
+    cx: &mut Context<'_, '_>,
+    key: &'k [u8],
+) -> Result<Document<'k>, CommandError> {
+    Document::open(cx, key).map_err(|error| if error.is_wrong_type() { OTHER_TYPE } else { error })
 }
 
 /// The path in an argument, or the root as an old path.

@@ -1,14 +1,16 @@
 //! Reads documents, or parts of them, as text.
 
 use std::collections::HashSet;
+use std::rc::Rc;
 
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_json::{Budget, JsonError, Layout, Path, Selection};
+use aryavarth_data::handles::document::Document;
+use aryavarth_json::{Budget, Layout, Path, Selection, Value};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_values::json::Json;
 
-use super::document::{self, Failure, counted, missing, open};
+use super::document::{self, Failure, Steps, missing, open};
+use super::view::{Needs, View};
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`
 pub(super) fn get(
@@ -16,16 +18,15 @@ pub(super) fn get(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (found, _) = open(cx, &args[1])?;
-    let text = counted(cx, |budget| {
-        let (layout, paths) = options(args.from(2), budget)?;
-        let Some(document) = found else { return Ok(None) };
-        let text = match &paths[..] {
-            [path] => of_path(document, path, layout, budget)?.ok_or_else(|| missing(path))?,
-            paths => of_paths(&document, paths, layout, budget)?,
-        };
-        Ok(Some(text))
-    })?;
+    let (document, mut steps) = (open(cx, &args[1])?, Steps::new());
+    let (layout, paths) = steps.count(cx, |budget| options(args.from(2), budget))?;
+    let text = match &paths[..] {
+        _ if !document.exists() => None,
+        [path] => {
+            Some(of_path(cx, document, path, layout, &mut steps)?.ok_or_else(|| missing(path))?)
+        }
+        paths => Some(of_paths(cx, document, paths, layout, &mut steps)?),
+    };
     reply.bulk_or_null(text.as_deref());
     Ok(())
 }
@@ -39,24 +40,28 @@ pub(super) fn mget(
     let (keys, path) = args.from(1).split_at(args.len() - 2);
     let (mut documents, mut length) = (Vec::new(), 0);
     for key in keys.iter() {
-        let found = match cx.value::<Json>(key) {
+        let found = match Document::open(cx, key) {
             Err(error) if error.is_wrong_type() => None,
-            opened => opened?.0,
+            opened => Some(opened?).filter(Document::exists),
         };
-        length += found.as_ref().map_or(0, |it| it.0.len());
+        length += found.as_ref().map_or(0, Document::copied);
         cx.work().expect_bytes(length)?;
         documents.push(found);
     }
-    counted(cx, |budget| {
-        let path = document::path(path.get(0), budget)?;
-        reply.array(documents.len());
-        for found in documents {
-            let text =
-                found.map_or(Ok(None), |it| of_path(it, &path, Layout::default(), budget))?;
-            reply.bulk_or_null(text.as_deref());
-        }
-        Ok(())
-    })
+    let mut steps = Steps::new();
+    let path = steps.path(cx, path.get(0))?;
+    // All texts are read first: a lack of memory is an error, but a long reply ends the connection.
+    let (mut texts, mut length) = (Vec::new(), 0);
+    for found in documents {
+        let text =
+            found.map_or(Ok(None), |it| of_path(cx, it, &path, Layout::default(), &mut steps))?;
+        length += text.as_ref().map_or(0, Vec::len);
+        cx.work().expect_bytes(length)?;
+        texts.push(text);
+    }
+    reply.array(texts.len());
+    texts.into_iter().for_each(|text| reply.bulk_or_null(text.as_deref()));
+    Ok(())
 }
 
 /// The layout, and at least one path.
@@ -90,44 +95,71 @@ fn options<'a>(
 
 /// `None` if an old path has no match.
 fn of_path(
-    Json(text): Json,
+    cx: &mut Context<'_, '_>,
+    mut document: Document<'_>,
     path: &Path,
     layout: Layout<'_>,
-    budget: &mut Budget<'_>,
-) -> Result<Option<Vec<u8>>, JsonError> {
-    if path.is_whole() && layout == Layout::default() {
-        if path.is_old() {
+    steps: &mut Steps,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let View { text, path, .. } = View::load(cx, &mut document, path, Needs::All)?;
+    // It may share the text, which would then be copied.
+    drop(document);
+    steps.count(cx, |budget| {
+        if path.is_whole() && layout == Layout::default() {
+            let mut text = Rc::unwrap_or_clone(text);
+            if !path.is_old() {
+                budget.allocate(text.len())?;
+                text.reserve_exact(2);
+                text.insert(0, b'[');
+                text.push(b']');
+            }
             return Ok(Some(text));
         }
-        budget.allocate(text.len())?;
-        return Ok(Some([b"[", &text[..], b"]"].concat()));
-    }
-    let root = aryavarth_json::parse_within(&text, budget)?;
-    let matches = path.select_within(&root, budget)?;
-    let selection = match path.is_old() {
-        true => matches.first().copied().map(Selection::One),
-        false => Some(Selection::All(matches)),
-    };
-    selection.map(|it| layout.print(&it, budget)).transpose()
+        let root = aryavarth_json::parse_within(&text, budget)?;
+        let matches = path.select_within(&root, budget)?;
+        let selection = match path.is_old() {
+            true => matches.first().copied().map(Selection::One),
+            false => Some(Selection::All(matches)),
+        };
+        Ok(selection.map(|it| layout.print(&it, budget)).transpose()?)
+    })
 }
 
 /// An object with a member for each path. If one has `$`, all are treated so.
 fn of_paths(
-    Json(text): &Json,
+    cx: &mut Context<'_, '_>,
+    mut document: Document<'_>,
     paths: &[Path],
     layout: Layout<'_>,
-    budget: &mut Budget<'_>,
-) -> Result<Vec<u8>, Failure> {
-    let (root, are_old) =
-        (aryavarth_json::parse_within(text, budget)?, paths.iter().all(Path::is_old));
-    let (mut parts, mut seen) = (Vec::new(), HashSet::new());
-    for path in paths.iter().filter(|path| seen.insert(path.as_str())) {
-        let matches = path.select_within(&root, budget)?;
-        let selection = match (are_old, matches.first().copied()) {
-            (true, first) => Selection::One(first.ok_or_else(|| missing(path.as_str()))?),
-            (false, _) => Selection::All(matches),
-        };
-        parts.push((path.as_str(), selection));
+    steps: &mut Steps,
+) -> Result<Vec<u8>, CommandError> {
+    let (are_old, mut seen) = (paths.iter().all(Path::is_old), HashSet::new());
+    let paths: Vec<_> = paths.iter().filter(|path| seen.insert(path.as_str())).collect();
+    let (mut views, mut length, mut whole) = (Vec::new(), 0, Value::Null);
+    for path in &paths {
+        let view = View::load(cx, &mut document, path, Needs::All)?;
+        length += view.text.len();
+        // Views may overlap. From here on, it is cheaper if all paths share the whole document.
+        if length >= document.length() {
+            views.clear();
+            let text = document.text(cx)?;
+            whole = steps.parse(cx, &text)?;
+            break;
+        }
+        views.push((steps.parse(cx, &view.text)?, view.path));
     }
-    Ok(layout.print(&Selection::ByPath(parts), budget)?)
+    steps.count(cx, |budget| {
+        let mut parts = Vec::new();
+        for (number, path) in paths.into_iter().enumerate() {
+            let (root, rest) =
+                views.get(number).map_or((&whole, path), |(root, rest)| (root, rest));
+            let matches = rest.select_within(root, budget)?;
+            let selection = match (are_old, matches.first().copied()) {
+                (true, first) => Selection::One(first.ok_or_else(|| missing(path.as_str()))?),
+                (false, _) => Selection::All(matches),
+            };
+            parts.push((path.as_str(), selection));
+        }
+        Ok(layout.print(&Selection::ByPath(parts), budget)?)
+    })
 }

@@ -7,11 +7,11 @@ use aryavarth_data::Context;
 use aryavarth_data::error::CommandResult;
 use aryavarth_json::{Budget, JsonError, Path, Value, array};
 use aryavarth_resp::{Args, Protocol, Reply};
-use aryavarth_values::json::Json;
 
 use super::document::{
-    self, NO_KEY, at_most, counted, integer, missing, missing_or, open, operand, unexpected,
+    NO_KEY, Steps, at_most, integer, missing, missing_or, open, operand, unexpected,
 };
+use super::view::{Needs, View};
 
 /// Why a command has no result. Only a missing key also concerns paths with `$`.
 #[derive(Clone, Copy)]
@@ -23,29 +23,33 @@ enum Lack<'v> {
 }
 
 /// `target` is the key and perhaps a path. `show` replies for a match, or returns `None` for another type.
-/// `otherwise` replies if there is no result.
+/// It also gets [`View::omitted`]. `otherwise` replies if there is no result.
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,
+    needs: Needs<'_>,
     reply: &mut Reply<'_>,
-    show: impl Fn(&Value, &mut Reply<'_>, &mut Budget<'_>) -> Result<Option<()>, JsonError>,
+    show: impl Fn(&Value, usize, &mut Reply<'_>, &mut Budget<'_>) -> Result<Option<()>, JsonError>,
     otherwise: fn(Lack<'_>, &Path, &mut Reply<'_>) -> CommandResult,
 ) -> CommandResult {
-    let (found, _) = open(cx, &target[0])?;
-    counted(cx, |budget| {
-        let path = document::path(target.get(1), budget)?;
-        let Some(Json(text)) = found else { return Ok(otherwise(Lack::Key, &path, reply)?) };
-        let root = aryavarth_json::parse_within(&text, budget)?;
-        let matches = path.select_within(&root, budget)?;
+    let (mut document, mut steps) = (open(cx, &target[0])?, Steps::new());
+    let path = steps.path(cx, target.get(1))?;
+    if !document.exists() {
+        return otherwise(Lack::Key, &path, reply);
+    }
+    let view = View::load(cx, &mut document, &path, needs)?;
+    steps.count(cx, |budget| {
+        let root = aryavarth_json::parse_within(&view.text, budget)?;
+        let matches = view.path.select_within(&root, budget)?;
         if !path.is_old() {
             reply.array(matches.len());
             for value in matches {
-                show(value, reply, budget)?.unwrap_or_else(|| reply.null());
+                show(value, view.omitted, reply, budget)?.unwrap_or_else(|| reply.null());
             }
             return Ok(());
         }
         let lack = match matches.first() {
-            Some(value) if show(value, reply, budget)?.is_some() => return Ok(()),
+            Some(value) if show(value, view.omitted, reply, budget)?.is_some() => return Ok(()),
             Some(value) => Lack::Type(value),
             None => Lack::Match,
         };
@@ -80,11 +84,11 @@ pub(super) fn type_of(
     if reply.protocol() == Protocol::Three {
         reply.array(1);
     }
-    let show = |value: &Value, reply: &mut Reply<'_>, _: &mut Budget<'_>| {
+    let show = |value: &Value, _, reply: &mut Reply<'_>, _: &mut Budget<'_>| {
         reply.bulk(type_name(value).as_bytes());
         Ok(Some(()))
     };
-    inspect(cx, args.from(1), reply, show, |_, _, reply| null(reply))
+    inspect(cx, args.from(1), Needs::End, reply, show, |_, _, reply| null(reply))
 }
 
 /// `JSON.STRLEN key [path]`
@@ -97,8 +101,9 @@ pub(super) fn strlen(
     inspect(
         cx,
         args.from(1),
+        Needs::End,
         reply,
-        |value, reply, _| Ok(value.as_str().map(|it| reply.count(it.len()))),
+        |value, omitted, reply, _| Ok(value.as_str().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
             Lack::Key if path.is_old() => null(reply),
             Lack::Key => Err(NO_KEY),
@@ -118,8 +123,9 @@ pub(super) fn arrlen(
     inspect(
         cx,
         args.from(1),
+        Needs::End,
         reply,
-        |value, reply, _| Ok(value.as_array().map(|it| reply.count(it.len()))),
+        |value, omitted, reply, _| Ok(value.as_array().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
             Lack::Key if path.is_old() => null(reply),
             Lack::Key => Err(NO_KEY),
@@ -139,8 +145,9 @@ pub(super) fn objlen(
     inspect(
         cx,
         args.from(1),
+        Needs::End,
         reply,
-        |value, reply, _| Ok(value.as_object().map(|it| reply.count(it.len()))),
+        |value, omitted, reply, _| Ok(value.as_object().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
             Lack::Key if !path.is_old() => Err(missing_or(path, "not an object")),
             Lack::Key | Lack::Match => null(reply),
@@ -156,12 +163,12 @@ pub(super) fn objkeys(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 3)?;
-    let show = |value: &Value, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
         let Value::Object(members) = value else { return Ok(None) };
         reply.array(members.len());
         members.keys().try_for_each(|name| show_text(name, reply, budget)).map(Some)
     };
-    inspect(cx, args.from(1), reply, show, |lack, path, reply| match lack {
+    inspect(cx, args.from(1), Needs::Names, reply, show, |lack, path, reply| match lack {
         Lack::Key if !path.is_old() => Err(NO_KEY),
         Lack::Key | Lack::Match => null(reply),
         Lack::Type(_) => Err(missing_or(path, "not an object")),
@@ -175,14 +182,14 @@ pub(super) fn arrindex(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 6)?;
-    let wanted = counted(cx, |budget| operand(&args[3], budget))?;
+    let wanted = Steps::new().count(cx, |budget| operand(&args[3], budget))?;
     let range = (args.get(4).map_or(Ok(0), integer)?, args.get(5).map_or(Ok(0), integer)?);
-    let show = |value: &Value, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
         let Value::Array(elements) = value else { return Ok(None) };
         reply.integer(array::find(elements, &wanted, range, budget)?.map_or(-1, |at| at as i64));
         Ok(Some(()))
     };
-    inspect(cx, args.from(1), reply, show, |lack, path, _| {
+    inspect(cx, args.from(1), Needs::All, reply, show, |lack, path, _| {
         Err(match lack {
             Lack::Key => missing(path.as_str()),
             Lack::Match => missing(path),
@@ -198,11 +205,11 @@ pub(super) fn memory(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 4)?;
-    let show = |value: &Value, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
         reply.count(aryavarth_json::print(value, budget)?.len());
         Ok(Some(()))
     };
-    inspect(cx, args.from(2), reply, show, |lack, path, reply| {
+    inspect(cx, args.from(2), Needs::All, reply, show, |lack, path, reply| {
         match lack {
             Lack::Key if path.is_old() => reply.integer(0),
             Lack::Key => reply.array(0),
@@ -222,8 +229,9 @@ pub(super) fn resp(
     inspect(
         cx,
         args.from(1),
+        Needs::All,
         reply,
-        |value, reply, budget| show_value(value, reply, budget).map(Some),
+        |value, _, reply, budget| show_value(value, reply, budget).map(Some),
         |lack, path, reply| {
             if matches!(lack, Lack::Key) { null(reply) } else { Err(missing(path)) }
         },

@@ -1,5 +1,4 @@
-//! JSON documents. Each is one record of text: a command with a path parses all of it, and a change
-//! writes all of it.
+//! JSON documents. A command parses a view of the document, and writes what it has changed.
 
 mod change;
 mod document;
@@ -7,6 +6,7 @@ mod get;
 mod inspect;
 mod permission;
 mod set;
+mod view;
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_json::Arithmetic::{Add, Multiply, Power};
@@ -22,8 +22,8 @@ const START: Argument = arg::integer("start");
 const STOP: Argument = arg::integer("stop");
 const NUMBER: Argument = arg::double("value");
 const KEY_AND_PATH: &[Argument] = &[arg::KEY, PATH.optional()];
-const WHOLE: &str = "O(N) for N bytes of the document";
-const ALL: &str = "O(N) for N bytes of all documents";
+const ONE_PATH: &str = "O(N) for N bytes that the path covers";
+const ALL_PATHS: &str = "O(N) for N bytes that the paths cover";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("json.set", set::set)
@@ -31,41 +31,41 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("write denyoom")
         .key(1, "RW access update variable_flags")
         .key_flags_by(permission::to_update)
-        .docs("Writes a document, or the values at a path", "1.0.0", WHOLE)
+        .docs("Writes a document, or the values at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, VALUE, arg::NX_OR_XX]),
     Command::new("json.mset", set::mset)
         .arity(-4)
         .flags("write denyoom")
         .keys_in(1, -1, 3, "RW access update variable_flags")
         .key_flags_by(permission::to_update_several)
-        .docs("Writes to several documents in one step", "2.6.0", ALL)
+        .docs("Writes to several documents in one step", "2.6.0", ALL_PATHS)
         .arguments(&[arg::block("triplet", &[arg::KEY, PATH, VALUE]).multiple()]),
     Command::new("json.merge", set::merge)
         .arity(-4)
         .flags("write denyoom")
         .key(1, "RW access update variable_flags")
         .key_flags_by(permission::to_update)
-        .docs("Patches the values at a path, as RFC 7396 says", "2.6.0", WHOLE)
+        .docs("Patches the values at a path, as RFC 7396 says", "2.6.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, VALUE]),
     Command::new("json.del", set::del)
         .arity(-2)
         .flags("write")
         .key(1, "RW access delete variable_flags")
         .key_flags_by(permission::to_delete)
-        .docs("Removes a document, or the values at a path", "1.0.0", WHOLE)
+        .docs("Removes a document, or the values at a path", "1.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
     Command::new("json.forget", set::del)
         .arity(-2)
         .flags("write")
         .key(1, "RW access delete variable_flags")
         .key_flags_by(permission::to_delete)
-        .docs("Another name for JSON.DEL", "1.0.0", WHOLE)
+        .docs("Another name for JSON.DEL", "1.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
     Command::new("json.get", get::get)
         .arity(-2)
         .flags("readonly")
         .key(1, "RO access")
-        .docs("Reads a document, or the values at paths, as text", "1.0.0", WHOLE)
+        .docs("Reads a document, or the values at paths, as text", "1.0.0", ONE_PATH)
         .arguments(&[
             arg::KEY,
             arg::string("indent").token("INDENT").optional(),
@@ -77,71 +77,71 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("readonly")
         .keys_in(1, -2, 1, "RO access")
-        .docs("Reads the values at one path of several documents", "1.0.0", ALL)
+        .docs("Reads the values at one path of several documents", "1.0.0", ALL_PATHS)
         .arguments(&[arg::KEYS, PATH]),
     inspecting("json.type", inspect::type_of).docs(
         "Names the types of the values at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     inspecting("json.resp", inspect::resp).docs(
         "Reads the values at a path as nested replies",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     changing("json.clear", change::clear)
         .arity(-2)
-        .docs("Empties arrays and objects, and sets numbers to 0", "2.0.0", WHOLE)
+        .docs("Empties arrays and objects, and sets numbers to 0", "2.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
     changing("json.toggle", change::toggle)
         .arity(3)
-        .docs("Negates the booleans at a path", "2.0.0", WHOLE)
+        .docs("Negates the booleans at a path", "2.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH]),
     computing("json.numincrby", |cx, args, reply| compute(cx, args, Add, reply)).docs(
         "Adds to the numbers at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     computing("json.nummultby", |cx, args, reply| compute(cx, args, Multiply, reply)).docs(
         "Multiplies the numbers at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     computing("json.numpowby", |cx, args, reply| compute(cx, args, Power, reply)).docs(
         "Raises the numbers at a path to a power",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     growing("json.strappend", change::strappend)
         .arity(-3)
-        .docs("Appends to the strings at a path", "1.0.0", WHOLE)
+        .docs("Appends to the strings at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH.optional(), VALUE]),
     inspecting("json.strlen", inspect::strlen).docs(
         "Counts the bytes of the strings at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     growing("json.arrappend", change::arrappend)
         .arity(-4)
-        .docs("Appends values to the arrays at a path", "1.0.0", WHOLE)
+        .docs("Appends values to the arrays at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, VALUE.multiple()]),
     growing("json.arrinsert", change::arrinsert)
         .arity(-5)
-        .docs("Inserts values into the arrays at a path", "1.0.0", WHOLE)
+        .docs("Inserts values into the arrays at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, INDEX, VALUE.multiple()]),
     changing("json.arrpop", change::arrpop)
         .arity(-2)
-        .docs("Takes one element out of each array at a path", "1.0.0", WHOLE)
+        .docs("Takes one element out of each array at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, arg::block("path", &[PATH, INDEX.optional()]).optional()]),
     changing("json.arrtrim", change::arrtrim)
         .arity(5)
-        .docs("Keeps only a range of each array at a path", "1.0.0", WHOLE)
+        .docs("Keeps only a range of each array at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, START, STOP]),
     Command::new("json.arrindex", inspect::arrindex)
         .arity(-4)
         .flags("readonly")
         .key(1, "RO access")
-        .docs("Finds a value in the arrays at a path", "1.0.0", WHOLE)
+        .docs("Finds a value in the arrays at a path", "1.0.0", ONE_PATH)
         .arguments(&[
             arg::KEY,
             PATH,
@@ -151,17 +151,17 @@ pub(crate) const COMMANDS: &[Command] = &[
     inspecting("json.arrlen", inspect::arrlen).docs(
         "Counts the elements of the arrays at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     inspecting("json.objkeys", inspect::objkeys).docs(
         "Lists the names in the objects at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     inspecting("json.objlen", inspect::objlen).docs(
         "Counts the members of the objects at a path",
         "1.0.0",
-        WHOLE,
+        ONE_PATH,
     ),
     Command::container("json.debug", DEBUG).docs(
         "Measures documents",
@@ -179,7 +179,7 @@ const DEBUG: &[Command] = &[
         .arity(-3)
         .flags("readonly")
         .key(2, "RO access")
-        .docs("Counts the stored bytes of the values at a path", "1.0.0", WHOLE)
+        .docs("Counts the stored bytes of the values at a path", "1.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
 ];
 

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use aryavarth_data::Context;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::document::{Document, Written};
 use aryavarth_json::edit::{self, Write};
-use aryavarth_json::{Budget, Value};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_values::json::Json;
 
-use super::document::{self, Failure, at_most, counted, open, save};
+use super::document::{Steps, at_most, open};
+use super::view::{Needs, View};
 
 const NOT_AT_ROOT: CommandError = CommandError::text("ERR new objects must be created at the root");
 
@@ -51,43 +51,44 @@ fn write(
     how: Write,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (found, mut value) = open(cx, &args[1])?;
-    let old = found.as_ref().map(|it| &it.0[..]);
-    match counted(value.context(), |budget| written(old, (&args[2], &args[3]), how, budget))? {
-        Some(text) => save(value, &args[1], text).map(|()| reply.ok())?,
-        None => reply.null(),
+    let mut document = open(cx, &args[1])?;
+    match write_at(cx, &mut document, (&args[2], &args[3]), how, &mut Steps::new())? {
+        true => document.save(cx, cx.spec.name).map(|()| reply.ok())?,
+        false => reply.null(),
     }
     Ok(())
 }
 
-/// The text of the document after a write. `None` if nothing is written.
-fn written(
-    old: Option<&[u8]>,
+/// Returns whether it has written to the document.
+fn write_at(
+    cx: &mut Context<'_, '_>,
+    document: &mut Document<'_>,
     (path, new): (&[u8], &[u8]),
     how: Write,
-    budget: &mut Budget<'_>,
-) -> Result<Option<Vec<u8>>, Failure> {
-    let (path, new) =
-        (document::path(Some(path), budget)?, aryavarth_json::parse_within(new, budget)?);
-    let root = match (old, how) {
-        (None, Write::OnlyReplace) => None,
-        (None, _) if !path.is_whole() => return Err(NOT_AT_ROOT.into()),
-        (None, _) => Some(new),
-        (Some(_), Write::OnlyAdd) if path.is_whole() => None,
-        (Some(_), Write::Set | Write::OnlyReplace) if path.is_whole() => Some(new),
-        (Some(old), _) => {
-            let mut root = aryavarth_json::parse_within(old, budget)?;
-            edit::write(&mut root, &path, (how, &new), budget)?.then_some(root)
+    steps: &mut Steps,
+) -> Result<bool, CommandError> {
+    let (path, new) = (steps.path(cx, Some(path))?, steps.parse(cx, new)?);
+    let needs = match (document.exists(), how) {
+        (false, Write::OnlyReplace) => return Ok(false),
+        (true, Write::OnlyAdd) if path.is_whole() => return Ok(false),
+        (false, _) | (true, Write::Set | Write::OnlyReplace) if path.is_whole() => {
+            let text = steps.count(cx, |budget| Ok(aryavarth_json::print(&new, budget)?))?;
+            document.replace(text, Written::Whole);
+            return Ok(true);
         }
+        (false, _) => return Err(NOT_AT_ROOT),
+        (true, Write::OnlyAdd) => Needs::End,
+        (true, Write::Merge) => Needs::Patch(&new),
+        (true, Write::Set | Write::OnlyReplace) => Needs::Parent,
     };
-    Ok(root.map(|root| aryavarth_json::print(&root, budget)).transpose()?)
-}
-
-/// A key of `JSON.MSET`.
-struct Draft<'a> {
-    key: &'a [u8],
-    text: Option<Vec<u8>>,
-    is_changed: bool,
+    let view = View::load(cx, document, &path, needs)?;
+    let text = steps.count(cx, |budget| {
+        let mut root = aryavarth_json::parse_within(&view.text, budget)?;
+        let has_written = edit::write(&mut root, &view.path, (how, &new), budget)?;
+        Ok(has_written.then(|| aryavarth_json::print(&root, budget)).transpose()?)
+    })?;
+    drop(new);
+    text.map_or(Ok(false), |text| view.store(cx, document, text).map(|()| true))
 }
 
 /// `JSON.MSET key path value [key path value …]`
@@ -99,32 +100,21 @@ pub(super) fn mset(
     if args.len() % 3 != 1 {
         return Err(CommandError::WrongArguments("json.mset"));
     }
-    let (mut drafts, mut places, mut length) = (Vec::new(), HashMap::new(), 0);
+    let (mut documents, mut places, mut length) = (Vec::new(), HashMap::new(), 0);
     for key in args.from(1).iter().step_by(3) {
-        if *places.entry(key).or_insert(drafts.len()) == drafts.len() {
-            let text = open(cx, key)?.0.map(|Json(text)| text);
-            length += text.as_ref().map_or(0, Vec::len);
+        if *places.entry(key).or_insert(documents.len()) == documents.len() {
+            let document = open(cx, key)?;
+            length += document.copied();
             cx.work().expect_bytes(length)?;
-            drafts.push(Draft { key, text, is_changed: false });
+            documents.push(document);
         }
     }
-    counted(cx, |budget| {
-        for at in (1..args.len()).step_by(3) {
-            let draft = &mut drafts[places[&args[at]]];
-            let new =
-                written(draft.text.as_deref(), (&args[at + 1], &args[at + 2]), Write::Set, budget)?;
-            if let Some(text) = new {
-                (draft.text, draft.is_changed) = (Some(text), true);
-            }
-        }
-        Ok(())
-    })?;
-    let changed = drafts.into_iter().filter(|it| it.is_changed);
-    let changed: Vec<_> = changed.filter_map(|it| Some((it.key, it.text?))).collect();
-    cx.limits().check_all(changed.iter().map(|(key, text)| (*key, Json::record_length(text))))?;
-    cx.write_together(|cx| {
-        changed.into_iter().try_for_each(|(key, text)| save(open(cx, key)?.1, key, text))
-    })?;
+    let mut steps = Steps::new();
+    for at in (1..args.len()).step_by(3) {
+        let document = &mut documents[places[&args[at]]];
+        write_at(cx, document, (&args[at + 1], &args[at + 2]), Write::Set, &mut steps)?;
+    }
+    Document::save_all(cx, documents, "json.mset")?;
     reply.ok();
     Ok(())
 }
@@ -136,27 +126,22 @@ pub(super) fn del(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 3)?;
-    let (found, mut value) = open(cx, &args[1])?;
-    let (count, rest) = counted(value.context(), |budget| {
-        let path = document::path(args.get(2), budget)?;
-        let Some(Json(text)) = found else { return Ok((0, None)) };
-        if path.is_whole() {
-            return Ok((1, None));
-        }
-        let mut root = aryavarth_json::parse_within(&text, budget)?;
-        let count = edit::remove(&mut root, &path, budget)?;
-        // As in Redis 8, the key disappears with the last element of the root.
-        let is_empty = root.as_array().is_some_and(Vec::is_empty)
-            || matches!(&root, Value::Object(members) if members.is_empty());
-        Ok((
-            count,
-            (count > 0 && !is_empty).then(|| aryavarth_json::print(&root, budget)).transpose()?,
-        ))
-    })?;
-    match rest {
-        Some(text) => save(value, &args[1], text)?,
-        None if count > 0 => value.remove("json.del"),
-        None => {}
+    let (mut document, mut steps) = (open(cx, &args[1])?, Steps::new());
+    let path = steps.path(cx, args.get(2))?;
+    let mut count = usize::from(document.exists());
+    if document.exists() && !path.is_whole() {
+        let view = View::load(cx, &mut document, &path, Needs::Parent)?;
+        let rest = steps.count(cx, |budget| {
+            let mut root = aryavarth_json::parse_within(&view.text, budget)?;
+            count = edit::remove(&mut root, &view.path, budget)?;
+            Ok((count > 0).then(|| aryavarth_json::print(&root, budget)).transpose()?)
+        })?;
+        rest.map_or(Ok(()), |text| view.store(cx, &mut document, text))?;
+    }
+    // As in Redis 8, the key disappears with the last element of the root.
+    match count > 0 && (path.is_whole() || document.length() == "[]".len()) {
+        true => document.remove(cx, "json.del"),
+        false => document.save(cx, "json.del")?,
     }
     reply.count(count);
     Ok(())

@@ -81,7 +81,7 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
         let after = match StreamId::parse(id, 0) {
             // With several keys, the error of a key precedes that of a later id.
-            Ok(after) if request.keys.len() == 1 => after,
+            Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
             _ => known_id(cx, key, id)?,
         };
         reads.push(Read { key, after });

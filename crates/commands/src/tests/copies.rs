@@ -5,8 +5,8 @@ use aryavarth_data::handles::probe::Probe;
 use super::client::{Client, with_log};
 use super::stepped_log::{Commit, SteppedLog};
 
-/// Number of elements of the source. A copy commits a batch after the first few of them.
-const LENGTH: usize = 200;
+/// Number of elements of the source. A copy commits a batch after the first third of them.
+const LENGTH: usize = 1200;
 /// Number of other effects in the open batch, which is proposed at 8192.
 const FILLED: usize = 8150;
 

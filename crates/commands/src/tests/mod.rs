@@ -4,6 +4,7 @@ mod batch_limits;
 mod chunks;
 mod client;
 mod copies;
+mod documents;
 mod elements;
 mod ends;
 mod expiring_fields;

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::client::{Client, with_log};
 use fastrand::Rng;
 
+use super::client::{Client, with_log};
 use super::stepped_log::{Commit, Modeled, SteppedLog, compare, propose};
 
 /// A member because of which the sorted set is large.
@@ -118,7 +118,13 @@ fn run(seed: u64, commit: Commit) {
             }
             log.commit_all(client);
             // The owner, and two elements for each member.
-            let elements = client.access.data.databases().elements().len();
+            let elements = client
+                .access
+                .data
+                .databases()
+                .elements()
+                .in_order(|view| view.elements_before(b"|"))
+                .unwrap();
             assert_eq!(elements, 1 + 2 * model.len() as u64);
         },
     );

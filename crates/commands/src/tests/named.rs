@@ -21,7 +21,7 @@ const CHANGES: &[(&[&str], usize)] = &[
     (&["HDEL", "b"], 1),
     (&["HDEL", "missing"], 0),
     (&["ZADD", "1", "a"], 0),
-    (&["ZADD", "5", "a"], 3),
+    (&["ZADD", "5", "a"], 2),
     (&["ZADD", "-5", "a"], 3),
     (&["ZADD", "3", "new"], 2),
     (&["ZREM", "b"], 2),

@@ -103,13 +103,15 @@ fn small_changes_write_little_including_the_division() {
 }
 
 #[test]
-fn the_second_deadline_moves_a_long_value_behind_a_root() {
+fn renewed_deadlines_move_a_long_value_behind_a_root() {
     with_client(|client, _| {
         let number = format!("1.{}", "0".repeat(5000));
         client.run(&["SET", "s", &number]);
         run(client, "EXPIRE s 999");
         assert!(client.during(&["GET", "s"], |cx, _| Probe(cx).collection(b"s").is_err()));
-        assert_eq!(run(client, "GETEX s EX 888"), bulk(number.as_bytes()));
+        for seconds in 800..832 {
+            assert_eq!(run(client, &format!("GETEX s EX {seconds}")), bulk(number.as_bytes()));
+        }
         let lines = ["PERSIST s", "EXPIRE s 777", "GETEX s EXAT 99999999999"];
         assert!(mean_bytes(client, 3, |number| lines[number as usize].to_owned()) < 64);
         assert_eq!(run(client, "INCRBYFLOAT s 1"), bulk(b"2"));

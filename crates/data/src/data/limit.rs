@@ -9,7 +9,7 @@ use super::Data;
 use crate::caller::Sender;
 use crate::error::{CommandError, INDEX_FULL, OUT_OF_MEMORY};
 use crate::eviction::limit::Storing;
-use crate::eviction::room::{INDEX_ENTRY, Room};
+use crate::eviction::room::{ENTRIES_OF_ELEMENT, INDEX_ENTRY, Room};
 
 impl Data {
     pub fn set_limit(&self, limit: Bytes, policy: EvictionPolicy) {
@@ -24,7 +24,7 @@ impl Data {
 
     /// Number of entries in the index.
     pub fn indexed_records(&self) -> u64 {
-        self.store.indexed_records()
+        self.store.indexed_records() + (ENTRIES_OF_ELEMENT - 1) * self.databases.elements().len()
     }
 
     /// The memory that the index counts for its limit, and that limit, in bytes.

@@ -52,8 +52,10 @@ fn copy(
 ) -> Result<()> {
     let mut batch = WriteBatch::new();
     for element in elements.range(old.key(Part::Names, &[])..old.end_of_all()) {
-        let Entry { key, value, .. } = element?;
-        batch.in_keyspace(elements.number()).set(new.key_of_copy(&key), value);
+        let Entry { key, value, tag, expires_at, .. } = element?;
+        batch
+            .in_keyspace(elements.number())
+            .push(&new.key_of_copy(&key), Effect::Set { value: &value, tag, expires_at });
         if batch.bytes() >= AT_ONCE {
             store.write(&batch)?;
             batch.clear();

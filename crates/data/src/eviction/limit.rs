@@ -200,7 +200,7 @@ impl DataLimit {
 
     /// Whether the index is so far above its room that nothing at all may add to it.
     pub fn index_overflows(&self, data: &Data) -> bool {
-        data.store.indexed_records() > self.index_capacity()
+        data.indexed_records() > self.index_capacity()
     }
 
     pub fn index_capacity(&self) -> u64 {
@@ -233,7 +233,7 @@ impl DataLimit {
         let volume = limit.room.logged.filter(|_| evicts);
         let size = Amount {
             counted: if is_in_force { self.size.total(&data.databases) } else { 0 },
-            records: if is_suspended { 0 } else { data.store.indexed_records() },
+            records: if is_suspended { 0 } else { data.indexed_records() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };
         let (counted, records) = (limit.bytes, self.index_room());
@@ -304,5 +304,5 @@ impl DataLimit {
 
 /// Number of entries in the index without those of the change stream.
 fn records_of_keys(data: &Data) -> u64 {
-    data.store.indexed_records().saturating_sub(data.records_of_changes())
+    data.indexed_records().saturating_sub(data.records_of_changes())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::Data;
 use aryavarth::Effect;
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::elements::CollectionId;
@@ -12,6 +11,8 @@ use aryavarth_write_path::{BatchId, QueueId, State, planted};
 use super::amount::Amount;
 use super::choose::{Victim, Walk};
 use super::rank::Ranking;
+use super::room::ENTRIES_OF_ELEMENT;
+use crate::Data;
 
 /// Maximum number of keys that a step removes. They are checked while their queue is locked.
 const AT_ONCE: usize = 256;
@@ -92,7 +93,8 @@ fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<Amount> {
     });
     let (bytes, id) = read.ok()??;
     let collection = id.and_then(|id| data.limit.size.collection(id)).unwrap_or_default();
-    Some(Amount::of(bytes + collection.bytes, 1 + collection.records))
+    let amount = Amount::of(bytes + collection.bytes, 1 + collection.records);
+    Some(Amount { records: 1 + ENTRIES_OF_ELEMENT * collection.records, ..amount })
 }
 
 /// Whether a key was used since it was chosen.

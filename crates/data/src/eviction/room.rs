@@ -13,6 +13,8 @@ use aryavarth::{Space, Stats};
 
 /// Bytes of memory for an entry of the index, on average.
 pub const INDEX_ENTRY: u64 = 11;
+/// A record of a large collection counts as so many entries, as the index has the start of its key.
+pub const ENTRIES_OF_ELEMENT: u64 = 3;
 /// Bytes for the program, its threads and buffers, and the kernel.
 const PROCESS: u64 = 24 << 20;
 /// The index may always have 1/n of the memory: below that, it is not what fills it.

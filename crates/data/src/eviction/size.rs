@@ -138,7 +138,7 @@ impl Meter for DataSize {
                 footprint::key(key, tag, measured) + footprint::deadline(expires.then_some(())),
                 CollectionId::of_record(tag, value),
             ),
-            _ => (footprint::element(key, measured), CollectionId::of_element(key)),
+            _ => (footprint::record(key, tag, measured), CollectionId::of_element(key)),
         };
         Weight { keyspace, kind, version, bytes, group: collection.map(CollectionId::to_bits) }
     }

@@ -1,6 +1,5 @@
 //! What consecutive commands of one client share: a reader of the store, and the lock of a write queue.
 
-use crate::Data;
 use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_containment::uncontained;
 use aryavarth_replication::RecordsLock;
@@ -10,13 +9,12 @@ use aryavarth_write_path::{QueueGuard, QueueId, RequestStart, State, WriteQueue}
 use super::attempt::Attempt;
 use super::changes::OpenChange;
 use super::context::Mode;
-use super::known_ranks::{KnownRank, KnownRanks};
 use super::tally::Tally;
 use super::work::{ElementReads, Thread};
-use crate::Lookups;
-use crate::Sender;
+use crate::blocks::Editor;
 use crate::error::CommandError;
 use crate::memory::Metered;
+use crate::{Data, Lookups, Sender};
 
 /// The replica from which a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,10 +74,9 @@ pub struct DataAccess<'s> {
     pub thread: Thread,
     /// Whether the job of this thread continues after its client was killed.
     pub(super) outlives_client: bool,
-    /// The ranks of the collection from which a command last drew random elements.
-    pub(crate) known_ranks: KnownRanks,
-    /// The rank of the start of the range whose elements a command last counted.
-    pub(crate) known_start: KnownRank,
+    pub(super) editor: Editor,
+    /// Whether a change of an element has failed, so that the writes of the command are incomplete.
+    pub(super) is_torn: bool,
     /// The memory of the current command.
     pub memory: Metered<'s>,
     /// Why a write of the current command was left out.
@@ -128,8 +125,8 @@ impl<'s> DataAccess<'s> {
             element_reads: ElementReads::UNLIMITED,
             thread: Thread::Worker,
             outlives_client: false,
-            known_ranks: KnownRanks::default(),
-            known_start: KnownRank::default(),
+            editor: Editor::default(),
+            is_torn: false,
             memory: data.metered(sender),
             refused_write: None,
             change: None,
@@ -184,6 +181,12 @@ impl<'s> DataAccess<'s> {
     #[inline]
     pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
         self.guard.lock_as_reader(queue_id, &mut self.reader)
+    }
+
+    /// As [`queue`](DataAccess::queue), for a caller that changes blocks.
+    #[inline]
+    pub(super) fn queue_and_editor(&mut self, queue_id: QueueId) -> (&mut State, &mut Editor) {
+        (self.guard.lock_as_reader(queue_id, &mut self.reader), &mut self.editor)
     }
 
     /// As [`queue`](DataAccess::queue), for a caller that needs the reader, too.

@@ -164,6 +164,7 @@ impl BatchLimits<'_, '_, '_> {
     /// Proposes the open batch. The command must not have written anything that is visible.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         self.cx.access.note_proposed();
+        self.cx.access.editor.forget();
         self.cx.access.proposing(self.cx.call.queue_id, |state| state.make_room())
     }
 

@@ -2,23 +2,28 @@
 //!
 //! ```text
 //!  small collection   one record, whose tag is the number of the type
-//!  large collection   a root, and a record for each element: see `elements`
+//!  large collection   a root, and blocks of elements: see `elements`
 //! ```
 //!
 //! Most functions here read or write a whole collection, small or large. Commands that need only a few
 //! elements use `selection` or `elements`.
 
 use aryavarth::{Effect, EntryRef, UnixMillis};
-use aryavarth_values::elements::{CollectionId, Part, Put};
+use aryavarth_values::elements::{CollectionId, LONGEST_REWRITTEN, Part, Put};
+use aryavarth_values::json::Json;
+use aryavarth_values::json::tree::Totals;
 use aryavarth_values::module::{self, Header};
 use aryavarth_values::types::{self, Collection, Division, Stored, ValueType, is_root};
 
 use super::changes::Change;
+use super::compact;
 use super::context::{FoundRoot, Value};
+use super::division::Occasion;
 use super::elements::{Elements, Root};
 use super::long_string::LongString;
 use super::write::{DEL, Event};
 use crate::Context;
+use crate::blocks::Unreadable;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
 
 /// The error for a value that this release cannot read, although its checksum matches.
@@ -26,6 +31,15 @@ pub(crate) const MALFORMED: CommandError = CommandError::text(
     "ERR the stored value is malformed, or has the format of another release: restore a \
      backup, or export the key with the build that wrote it",
 );
+
+impl From<Unreadable> for CommandError {
+    fn from(error: Unreadable) -> CommandError {
+        match error {
+            Unreadable::Store(error) => (*error).into(),
+            Unreadable::Malformed => MALFORMED,
+        }
+    }
+}
 
 /// A collection in the store.
 #[derive(Debug)]
@@ -185,6 +199,10 @@ impl Collections<'_, '_, '_> {
         if !self.cx.access.memory.reserve(3 * header.body_length) {
             return Err(NO_MEMORY);
         }
+        if let Some((id, totals)) = Totals::of_record(value.tag, &value.bytes) {
+            let bytes = Json::record(&super::document::gather(self.cx, id, totals)?);
+            return Ok(Value { bytes, tag: root.value_type.tag(), expires_at: root.expires_at });
+        }
         let chunks = Elements::in_parts(self.cx, root.id, module::CHUNKS).all()?;
         let bytes = header.gather(chunks.into_iter()).ok_or(MALFORMED)?;
         Ok(Value { bytes, tag: root.value_type.tag(), expires_at: root.expires_at })
@@ -197,6 +215,11 @@ impl Collections<'_, '_, '_> {
             return Ok(Value { bytes, tag: value_type.tag(), expires_at });
         }
         let parts = types::main_parts(value_type).ok_or(MALFORMED)?;
+        if let Some(compact) = root.compact {
+            let all = compact::copies(&Elements::in_parts(self.cx, id, parts).stretch()?);
+            let bytes = types::gather_compact(value_type, compact, all).ok_or(MALFORMED)?;
+            return Ok(Value { bytes, tag: value_type.tag(), expires_at });
+        }
         let elements = Elements::in_parts(self.cx, id, parts).all()?;
         self.cx.work().expect_bytes(elements.iter().map(|element| element.value.len()).sum())?;
         let bytes = types::gather(value_type, &mut elements.into_iter()).ok_or(MALFORMED)?;
@@ -248,9 +271,9 @@ impl Collections<'_, '_, '_> {
         event: Event,
     ) -> CommandResult {
         if !value.is_empty() {
-            return self.store(key, value, None, event);
+            return self.write(key, (value, None), Occasion::Whole, &[event]);
         }
-        if self.cx.look_up(key, |_| ())?.is_some() {
+        if self.cx.look_up_start(key, |_, _| ())?.is_some() {
             self.cx.remove(key);
         }
         Ok(())
@@ -264,10 +287,20 @@ impl Collections<'_, '_, '_> {
         expires_at: Option<UnixMillis>,
         events: &[Event],
     ) -> CommandResult {
-        let mut bytes = Vec::new();
+        self.write(key, (value, expires_at), Occasion::Change, events)
+    }
+
+    fn write<C: Collection>(
+        &mut self,
+        key: &[u8],
+        (value, expires_at): (&C, Option<UnixMillis>),
+        occasion: Occasion,
+        events: &[Event],
+    ) -> CommandResult {
+        let mut bytes = Vec::with_capacity(LONGEST_REWRITTEN);
         value.encode(&mut bytes);
-        let mut scatter = |put: &mut Put<'_>| Division::new(value.scatter(put), value.end());
-        match self.divide(key, C::TYPE, bytes.len(), &mut scatter)? {
+        let mut scatter = |put: &mut Put<'_>| Division::of(value, put);
+        match self.divide(key, C::TYPE, (bytes.len(), occasion), &mut scatter)? {
             Some(root) => {
                 let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
                 Change::whole(self.cx, key, packed)

@@ -3,7 +3,6 @@
 use aryavarth_containment::{Panicked, contain};
 
 use super::context::Mode;
-use super::known_ranks::{KnownRank, KnownRanks};
 use crate::Context;
 use crate::error::CommandResult;
 
@@ -18,20 +17,20 @@ impl Context<'_, '_> {
         if self.spec.is_about_all_keys {
             return handler(self);
         }
-        contain(self.spec.full_name, || handler(self)).unwrap_or_else(|Panicked| self.recover())
+        contain(self.spec.full_name, || handler(self))
+            .unwrap_or_else(|Panicked| self.recover(Panicked.into()))
     }
 
-    /// Discards all that a command may have left half done.
+    /// Discards all that a command may have left half done. The error undoes its script or transaction.
     #[cold]
-    fn recover(&mut self) -> CommandResult {
+    pub(super) fn recover(&mut self, error: crate::error::CommandError) -> CommandResult {
         if self.mode == Mode::Single {
             self.access.undo_writes();
         }
         // The open batch may be empty now, and then it never completes.
         (self.call.depends, self.call.deferred) = (None, None);
         (self.access.change, self.access.refused_write) = (None, None);
-        self.access.known_ranks = KnownRanks::default();
-        self.access.known_start = KnownRank::default();
-        Err(Panicked.into())
+        self.access.is_torn = false;
+        Err(if error.undoes_unit() { error } else { error.into_limit() })
     }
 }

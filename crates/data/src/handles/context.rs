@@ -1,5 +1,5 @@
-//! The API for commands: reads keys, and starts long work. [`write`](super::write) has the part that
-//! writes.
+//! The API for commands: opens keys, and starts long work. `read` and [`write`](super::write) have
+//! its other parts.
 //!
 //! ```text
 //!  read:   uncommitted effects, if the command must see them ─▶ the store
@@ -9,32 +9,21 @@
 //! A command must see uncommitted effects if it writes, if it is part of a transaction, or if its
 //! connection has a reply that waits for a batch. Its reply then waits for these effects, too.
 
-use std::sync::atomic::Ordering;
-
-use super::value::ValueAt;
-use crate::Data;
-use crate::handles::access::DataAccess;
 use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag,
-    with_longest_record,
 };
-use aryavarth_acl::Opening;
 use aryavarth_acl::spec::Spec;
-use aryavarth_acl::spec::flags::Flags;
-use aryavarth_containment::uncontained_read;
-use aryavarth_heap::Exemption;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::{KeyEvents, LiveConfig};
+use aryavarth_settings::LiveConfig;
 use aryavarth_topology::{Database, NodeId};
 use aryavarth_values::module::DataType;
 use aryavarth_values::time_to_live::Now;
-use aryavarth_values::types;
 use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, State};
 
 use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
-use super::copies::{SHORT_REQUEST, copy};
+use super::copies::SHORT_REQUEST;
 use super::hash::HashAt;
 use super::key::KeyAt;
 use super::list::ListAt;
@@ -43,12 +32,13 @@ use super::set::SetAt;
 use super::sorted_set::SortedSetAt;
 use super::stream::StreamAt;
 use super::string::StringAt;
+use super::value::ValueAt;
 use super::work::Work;
-use crate::Caller;
 use crate::error::{CommandError, CommandResult, Needs};
 use crate::eviction::Kept;
-use crate::handles::access::{Source, is_hidden};
+use crate::handles::access::{DataAccess, Source};
 use crate::scope::{NEEDS_ALL_SHARDS, Scope, key_with_slot_of};
+use crate::{Caller, Data};
 
 /// Minimum size of a value that another thread processes, in bytes.
 pub(crate) const LARGE: usize = 4 << 20;
@@ -222,6 +212,7 @@ impl<'c, 's> Context<'c, 's> {
         spec: &'static Spec,
         mode: Mode,
     ) -> Context<'c, 's> {
+        access.editor.forget();
         Context { access, call, caller, spec, mode }
     }
 
@@ -232,6 +223,7 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     pub fn begin(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
+        self.access.editor.forget();
         self.access.memory.restart();
         match self.spec.may_write() && args.bytes() > SHORT_REQUEST {
             true => self.charge_request(args),
@@ -242,7 +234,11 @@ impl<'c, 's> Context<'c, 's> {
     /// Called with the result of the function. Returns an error, too, if a write was refused and left out.
     #[inline]
     pub fn finish(&mut self, result: CommandResult) -> CommandResult {
-        self.access.refused_write.take().map_or(result, Err)
+        match self.access.refused_write.take() {
+            None => result,
+            Some(error) if self.access.is_torn => self.recover(error),
+            Some(error) => Err(error),
+        }
     }
 
     #[inline]
@@ -381,161 +377,6 @@ impl<'c, 's> Context<'c, 's> {
     /// Why a command that adds data would fail, if so.
     pub fn refusal(&mut self) -> Option<BatchError> {
         self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).refusal())
-    }
-
-    // --- reading ---
-
-    /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be
-    /// called twice; the last result counts.
-    ///
-    /// # Errors
-    /// If the record cannot be read, or `open` refuses the key.
-    #[inline]
-    pub(super) fn read<R>(
-        &mut self,
-        key: &[u8],
-        take: impl FnMut(EntryRef<'_>) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        let answer = self.look_up(key, take)?;
-        let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
-        if is_counted {
-            let is_new = self.access.tally.is_new();
-            if is_new {
-                self.access.lookups.count(&answer);
-            }
-            // An earlier run of a script or a transaction has dropped its events.
-            if answer.is_none()
-                && self.access.data.events().wants(KeyEvents::MISS)
-                && (is_new || self.mode == Mode::Transaction)
-            {
-                self.access.data.publish_miss(self.access.database, key);
-            }
-        }
-        Ok(answer)
-    }
-
-    /// As [`read`](Context::read), without counting a hit or a miss.
-    #[inline]
-    pub(super) fn look_up<R>(
-        &mut self,
-        key: &[u8],
-        take: impl FnMut(EntryRef<'_>) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        // A command can name many keys, and work long on each.
-        self.work().check_client()?;
-        super::opening::open(self, key, Opening::Read)?;
-        let answer = self.find(key, take)?;
-        if self.data().eviction.uses.kept() != Kept::Nothing {
-            self.access.has_looked_up = true;
-            if answer.is_some() {
-                self.note_use(key);
-            }
-        }
-        Ok(answer)
-    }
-
-    /// Notes that the key was used, so that others are evicted first.
-    pub(super) fn note_use(&self, key: &[u8]) {
-        let is_touch = self.spec.name == "touch";
-        let is_silent = self.caller.flags.no_touch.load(Ordering::Relaxed) && !is_touch;
-        if !self.spec.leaves_keys_unused && !is_silent {
-            self.data().eviction.uses.note(self.keyspace(), key);
-        }
-    }
-
-    #[inline]
-    pub(super) fn find<R>(
-        &mut self,
-        key: &[u8],
-        mut take: impl FnMut(EntryRef<'_>) -> R,
-    ) -> Result<Option<R>, CommandError> {
-        let hidden_until = self.access.hidden_until();
-        let mut take = |mut entry: EntryRef<'_>| {
-            if is_hidden(entry.expires_at, hidden_until) {
-                return None;
-            }
-            entry.expires_at = types::key_deadline(entry.tag, entry.value, entry.expires_at);
-            Some(take(entry))
-        };
-        if self.sees_uncommitted() {
-            let keyspace = self.access.keyspace.number();
-            let (state, reader) = self.access.queue_and_reader(self.call.queue_id);
-            if let Some(uncommitted) = state.find(keyspace, key) {
-                let batch = uncommitted.batch;
-                let answer = match uncommitted.effect {
-                    Effect::Set { value, tag, expires_at }
-                        if expires_at.is_none_or(|at| at > reader.now()) =>
-                    {
-                        let version = Sequence(0);
-                        take(EntryRef { keyspace, key, value, tag, version, expires_at })
-                    }
-                    _ => None,
-                };
-                self.depend_on(batch);
-                return Ok(answer);
-            }
-        }
-        let mut longest = LARGE;
-        loop {
-            // A lookup may fill the record cache, which has a budget of its own.
-            let exemption = Exemption::begin();
-            let found = uncontained_read(|caller| {
-                let take = |entry: EntryRef<'_>| caller.resume(|| exemption.except(|| take(entry)));
-                let DataAccess { snapshot, attempt, reader, keyspace, .. } = &*self.access;
-                match snapshot {
-                    None => with_longest_record(longest, || {
-                        attempt.waiting().during(|| reader.read(key, take))
-                    }),
-                    Some(snapshot) => snapshot.read_entry(keyspace, key, take),
-                }
-            });
-            drop(exemption);
-            match found {
-                Ok(found) => return Ok(found.flatten()),
-                Err(aryavarth::Error::LongRecord) if !self.work().may_leave_worker() => {
-                    longest = usize::MAX;
-                }
-                Err(error) => return Err(self.unreadable(error)),
-            }
-        }
-    }
-
-    /// The error for a record that cannot be read, at least on this thread. The node notes that.
-    #[cold]
-    pub(crate) fn unreadable(&self, error: aryavarth::Error) -> CommandError {
-        if matches!(error, aryavarth::Error::LongRecord) {
-            return Needs::OtherThread.into();
-        }
-        if let Some(cluster) = &self.access.data.cluster {
-            cluster.note_failed_read(&error);
-        }
-        error.into()
-    }
-
-    /// Checks that the records of `keys` can be read, before the first of several writes that need
-    /// them. Otherwise a corrupt record could leave half of them done. Counts no hits and misses, and
-    /// needs no permission: the commands themselves check it.
-    ///
-    /// # Errors
-    /// If a record cannot be read.
-    pub fn probe<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> CommandResult {
-        keys.into_iter().try_for_each(|key| self.find(key, |_| ()).map(drop))
-    }
-
-    /// A copy of the value of `key`, which has any type. Of a large collection, this is only the
-    /// root, which can be moved to another key but not copied. See also
-    /// [`whole_value`](crate::handles::collections::Collections::whole_value).
-    pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
-        self.with_memory(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
-    }
-
-    pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        Ok(self.read(key, |_| ())?.is_some())
-    }
-
-    /// The deadline of `key`: `None` if there is no such key, `Some(None)` if it never expires.
-    pub fn expiry(&mut self, key: &[u8]) -> Result<Option<Option<UnixMillis>>, CommandError> {
-        self.read(key, |entry| entry.expires_at)
     }
 
     /// From now on, the command sees uncommitted effects, so that it reads several keys as of the

@@ -3,16 +3,23 @@
 //! A new name or deadline copies the record, also to each follower. After this copy has gone into
 //! elements, further names and deadlines copy only a root.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use aryavarth::limits::MAX_KEY_LENGTH;
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_values::chunks::EXTENT;
-use aryavarth_values::elements::{Put, Scattered};
+use aryavarth_values::elements::{LONGEST_REWRITTEN, Put, Scattered};
 use aryavarth_values::types::{self, Division, ValueType, is_root};
 
 use super::collections::Collections;
 use super::context::Value;
-use super::open_string::{LONGEST_REWRITTEN, stage_string};
+use super::division::Occasion;
+use super::open_string::stage_string;
 use crate::error::CommandError;
+
+/// Of so many copies of values below an extent, one detaches its value. A root costs index memory and
+/// a second read from the disk, so only keys that are copied often should get one.
+const COPIES_PER_DETACHMENT: u32 = 32;
 
 impl Collections<'_, '_, '_> {
     /// Returns the record that the caller must write to `key` next: a new root, or `value` itself.
@@ -21,6 +28,14 @@ impl Collections<'_, '_, '_> {
         // Replicas learn of the expired fields of a small hash from its record.
         let has_field_deadlines = || !types::field_deadlines(tag, bytes, UnixMillis(0)).is_empty();
         if bytes.len() <= LONGEST_REWRITTEN || is_root(tag) || has_field_deadlines() {
+            return Ok(value);
+        }
+        let data = self.cx.data();
+        let is_its_turn = || {
+            data.copied_records.fetch_add(1, Relaxed) % COPIES_PER_DETACHMENT
+                == COPIES_PER_DETACHMENT - 1
+        };
+        if (bytes.len() < EXTENT && !is_its_turn()) || data.is_index_full() {
             return Ok(value);
         }
         self.cx.limits().check(key, bytes.len())?;
@@ -50,6 +65,6 @@ impl Collections<'_, '_, '_> {
         let mut scatter = |put: &mut Put<'_>| {
             types::scatter(tag, bytes, put).unwrap_or(Division::new(Scattered::No, None))
         };
-        self.divide(key, value_type, bytes.len(), &mut scatter)
+        self.divide(key, value_type, (bytes.len(), Occasion::Change), &mut scatter)
     }
 }

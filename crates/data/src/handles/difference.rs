@@ -5,68 +5,18 @@
 //!  new      a=1  b=7  c=3          ─▶ replace b, add c, remove d
 //! ```
 
-use aryavarth_values::elements::{CollectionId, Part, Scattered};
+use aryavarth_values::blocks::Arrival;
+use aryavarth_values::elements::{CollectionId, ElementList, Part, Scattered};
 use aryavarth_values::types::Collection;
 
 use super::batch_limits::ELEMENT_OVERHEAD;
 use super::elements::Elements;
 use super::selection::Selections;
+use crate::blocks::Change as ElementChange;
 use crate::error::{CommandError, CommandResult};
 
 /// The part and the suffix of an element.
 type Place<'e> = (Part, &'e [u8]);
-
-/// Elements in the order of their places. They are in one buffer: most commands change only one, so
-/// an allocation for each would take most of the time.
-#[derive(Debug, Default)]
-pub(crate) struct ElementList {
-    /// Suffixes and values in turn.
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-}
-
-/// Where an element is in the bytes of a list: its suffix from `start` to `middle`, and its value
-/// from there to `end`.
-#[derive(Clone, Copy, Debug)]
-struct Span {
-    part: Part,
-    start: usize,
-    middle: usize,
-    end: usize,
-}
-
-impl ElementList {
-    /// Adds an element. Afterwards, the list must be [sorted](ElementList::sort).
-    pub fn push(&mut self, part: Part, suffix: &[u8], value: &[u8]) {
-        let start = self.bytes.len();
-        self.bytes.reserve(suffix.len() + value.len());
-        self.bytes.extend_from_slice(suffix);
-        let middle = self.bytes.len();
-        self.bytes.extend_from_slice(value);
-        self.spans.push(Span { part, start, middle, end: self.bytes.len() });
-    }
-
-    pub fn sort(&mut self) {
-        let bytes = &self.bytes;
-        self.spans.sort_unstable_by_key(|span| (span.part, &bytes[span.start..span.middle]));
-    }
-
-    pub fn len(&self) -> usize {
-        self.spans.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.spans.is_empty()
-    }
-
-    /// The places and the values of the elements.
-    pub fn iter(&self) -> impl Iterator<Item = (Place<'_>, &[u8])> {
-        self.spans.iter().map(move |span| {
-            let (suffix, value) = (span.start..span.middle, span.middle..span.end);
-            ((span.part, &self.bytes[suffix]), &self.bytes[value])
-        })
-    }
-}
 
 /// The elements of a collection. `None` if it must be one record.
 pub fn scatter<C: Collection>(value: &C) -> Option<ElementList> {
@@ -81,11 +31,15 @@ struct Change<'e> {
     place: Place<'e>,
     old: Option<&'e [u8]>,
     new: Option<&'e [u8]>,
+    /// Its place among the new elements in the order of the command, from 1.
+    number: Arrival,
 }
 
 /// The elements that differ between two states of a collection.
 pub struct Difference<'e> {
     changes: Vec<Change<'e>>,
+    /// The arrival after which added elements get theirs, if they do.
+    after: Option<Arrival>,
 }
 
 impl<'e> Difference<'e> {
@@ -94,25 +48,53 @@ impl<'e> Difference<'e> {
         old: impl Iterator<Item = (Place<'e>, &'e [u8])>,
         new: impl Iterator<Item = (Place<'e>, &'e [u8])>,
     ) -> Difference<'e> {
-        let removal = |(place, value)| Change { place, old: Some(value), new: None };
+        Difference::numbered(old, new.map(|(place, value)| (place, value, Arrival(1))))
+    }
+
+    /// As [`between`](Difference::between), and keeps the order in which elements were added.
+    pub fn of_lists(old: &'e ElementList, new: &'e ElementList) -> Difference<'e> {
+        Difference::numbered(
+            old.iter(),
+            new.items().map(|(part, it)| ((part, it.suffix), it.value, it.arrival)),
+        )
+    }
+
+    fn numbered(
+        old: impl Iterator<Item = (Place<'e>, &'e [u8])>,
+        new: impl Iterator<Item = (Place<'e>, &'e [u8], Arrival)>,
+    ) -> Difference<'e> {
+        let removal =
+            |(place, value)| Change { place, old: Some(value), new: None, number: Arrival::NONE };
         let (mut old, mut changes) = (old.peekable(), Vec::new());
-        for (place, value) in new {
+        for (place, value, number) in new {
             while let Some(removed) = old.next_if(|(other, _)| *other < place) {
                 changes.push(removal(removed));
             }
             let known = old.next_if(|(other, _)| *other == place).map(|(_, value)| value);
             if known != Some(value) {
-                changes.push(Change { place, old: known, new: Some(value) });
+                changes.push(Change { place, old: known, new: Some(value), number });
             }
         }
         changes.extend(old.map(removal));
-        Difference { changes }
+        Difference { changes, after: None }
     }
 
-    /// Number of elements that are removed from a part.
-    pub fn removed_from(&self, part: Part) -> u64 {
-        let removed = self.changes.iter().filter(|it| it.new.is_none() && it.place.0 == part);
-        removed.count() as u64
+    /// The elements that are added or replaced, with their values.
+    pub fn set(&self) -> impl Iterator<Item = (Place<'e>, &'e [u8])> {
+        self.changes.iter().filter_map(|it| Some((it.place, it.new?)))
+    }
+
+    /// How many more elements these parts have afterwards.
+    pub fn growth(&self, parts: &[Part]) -> i64 {
+        let changes = self.changes.iter().filter(|it| parts.contains(&it.place.0));
+        changes.map(|it| i64::from(it.new.is_some()) - i64::from(it.old.is_some())).sum()
+    }
+
+    /// Gives the added names arrivals that follow `last`. Returns the latest one.
+    pub fn number_arrivals(&mut self, last: Arrival) -> Arrival {
+        self.after = Some(last);
+        let added = self.changes.iter().filter(|it| it.old.is_none() && it.place.0 == Part::Names);
+        Arrival(last.0.saturating_add(added.map(|it| it.number.0).max().unwrap_or(0)))
     }
 
     /// Number of changes, and bytes of their keys and values.
@@ -133,16 +115,21 @@ impl Selections<'_, '_, '_> {
     pub(in crate::handles) fn has_room_for_difference(
         &mut self,
         key: &[u8],
+        id: CollectionId,
         difference: &Difference<'_>,
     ) -> Result<bool, CommandError> {
-        let (changes, bytes) = difference.size();
+        let (changes, mut bytes) = difference.size();
+        for part in difference.changes.chunk_by(|one, next| one.place.0 == next.place.0) {
+            let changed = part.iter().map(|it| (it.place.1, it.old.or(it.new).unwrap_or_default()));
+            bytes +=
+                Elements::in_all_parts(self.cx, id).bytes_of_blocks(part[0].place.0, changed)?;
+        }
         // The root and the owner, which contains the key, may also be written.
         Ok(changes == 0
             || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
     }
 
     /// Writes the changed elements of the large collection at `key`.
-    /// If it fails, nothing was written.
     pub(in crate::handles) fn write_difference<C: Collection>(
         &mut self,
         key: &[u8],
@@ -155,10 +142,15 @@ impl Selections<'_, '_, '_> {
         }
         self.cx.limits().check_elements(changes + 2, bytes + key.len())?;
         let mut elements = Elements::of::<C>(self.cx, id);
-        for Change { place: (part, suffix), old, new } in &difference.changes {
+        for Change { place: (part, suffix), old, new, number } in &difference.changes {
             match (old, new) {
                 (_, None) => elements.remove(*part, suffix)?,
-                (None, Some(value)) => elements.add(*part, suffix, value)?,
+                (None, Some(value)) => {
+                    let after = difference.after.filter(|_| *part == Part::Names);
+                    let arrival =
+                        after.map_or(Arrival::NONE, |it| Arrival(it.0.saturating_add(number.0)));
+                    elements.change(*part, suffix, ElementChange::Add(value, arrival))?;
+                }
                 (Some(_), Some(value)) => elements.replace(*part, suffix, value)?,
             }
         }
@@ -186,10 +178,11 @@ mod tests {
         let new = [(Names, "c", "3"), (Names, "a", "1"), (Names, "b", "7"), (Scores, "7b", "")];
         let (old, new) = (list(&old), list(&new));
         let difference = Difference::between(old.iter(), new.iter());
-        let shown = difference.changes.iter().map(|Change { place: (part, suffix), old, new }| {
-            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            (*part, text(suffix), old.map(text), new.map(text))
-        });
+        let shown =
+            difference.changes.iter().map(|Change { place: (part, suffix), old, new, .. }| {
+                let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+                (*part, text(suffix), old.map(text), new.map(text))
+            });
         let change = |part, suffix: &str, old: Option<&str>, new: Option<&str>| {
             (part, suffix.to_owned(), old.map(str::to_owned), new.map(str::to_owned))
         };
@@ -202,7 +195,7 @@ mod tests {
         ];
         assert_eq!(shown.collect::<Vec<_>>(), expected);
         assert_eq!(difference.size(), (5, "b7c3d2b7b".len()));
-        assert_eq!((difference.removed_from(Names), difference.removed_from(Scores)), (1, 1));
+        assert_eq!(difference.growth(&[Names, Scores]), new.len() as i64 - old.len() as i64);
         assert!(Difference::between(old.iter(), old.iter()).changes.is_empty());
     }
 }

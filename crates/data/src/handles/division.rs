@@ -1,4 +1,4 @@
-//! Writes whole values by elements: a root, and a record for each element.
+//! Writes whole values by elements: a root, and blocks of elements.
 //!
 //! ```text
 //!  open batch: elements ─ full ─▶ proposed │ elements ─ full ─▶ proposed │ elements, root ─▶ …
@@ -13,11 +13,14 @@
 //! In a transaction, and after the command has written something else, all effects must be in one batch.
 //! If they do not fit, the collection remains one record.
 
-use aryavarth::ValueTag;
 use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth::{Effect, ValueTag, WriteBatch};
 use aryavarth_topology::Slot;
+use aryavarth_values::blocks::{Emit, Packer};
 use aryavarth_values::chunks;
-use aryavarth_values::elements::{CollectionId, Part, Put, Scattered};
+use aryavarth_values::elements::{
+    CollectionId, LONGEST_REWRITTEN, Part, Put, SHORTEST_DIVIDED, Scattered,
+};
 use aryavarth_values::types::{self, Division, ValueType, is_root};
 
 use super::batch_limits::ELEMENT_OVERHEAD;
@@ -25,18 +28,25 @@ use super::changes::Change;
 use super::collections::{Collections, MALFORMED};
 use super::context::{Mode, Value};
 use super::elements::Elements;
+use super::encoding_limits;
 use super::write::Event;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
-/// Maximum size of a collection that always remains one record, in bytes. A disk writes at least as
-/// much for any change.
-const SMALL: usize = 4 << 10;
 /// Maximum size of the records for all elements of a value, in bytes, if one batch contains them.
 const MAX_TOGETHER: u64 = 48 << 20;
 /// Number of elements, and their bytes, after which a batch is proposed.
 const MAX_PORTION: usize = 8192;
 const MAX_PORTION_BYTES: u64 = 4 << 20;
+
+/// Why a whole value is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// It replaces the value of the key.
+    Whole,
+    /// A part of it has changed, unless the key is new.
+    Change,
+}
 
 impl Collections<'_, '_, '_> {
     /// Writes a value of any type that another key had, or another program has sent. A large one is
@@ -57,7 +67,7 @@ impl Collections<'_, '_, '_> {
         };
         let mut scatter =
             |put: &mut Put<'_>| scatter(put).unwrap_or(Division::new(Scattered::No, None));
-        match self.divide(key, value_type, bytes.len(), &mut scatter)? {
+        match self.divide(key, value_type, (bytes.len(), Occasion::Whole), &mut scatter)? {
             Some(root) => Change::whole(self.cx, key, value.effect()).write(self.cx, |cx| {
                 cx.put(key, &Value { expires_at: *expires_at, ..root }, &[event])
             }),
@@ -71,58 +81,94 @@ impl Collections<'_, '_, '_> {
         &mut self,
         key: &[u8],
         value_type: ValueType,
-        length: usize,
+        (length, occasion): (usize, Occasion),
         scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
     ) -> Result<Option<Value>, CommandError> {
         let left = self.cx.limits().left_to_write(key, length);
-        if !(SMALL..=MAX_VALUE_LENGTH).contains(&length) {
+        if !self.is_worth_dividing(key, value_type, length, occasion)? {
             return Ok(None);
         }
         let id = CollectionId::new(Slot::of(key), random());
         self.cx.limits().check(key, id.root().len())?;
         self.cx.charge_write(length)?;
+        // Two more records: the root and the owner.
+        let other = left + 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
         let division = match self.may_write_ahead() {
-            true => {
-                let (mut outcome, mut bytes) = (Ok(()), 0);
-                let division = scatter(&mut |part, suffix, value| {
-                    if outcome.is_ok() {
-                        bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
-                        outcome = self
-                            .cx
-                            .charge_write(bytes)
-                            .and_then(|()| self.cx.limits().check_element(value.len()))
-                            .and_then(|()| self.write_ahead(&id.key(part, suffix), value));
-                    }
-                });
-                outcome?;
-                division
-            }
-            false => {
-                // Two more records: the root and the owner.
-                let mut bytes = 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
-                let mut elements = Vec::new();
-                let division = scatter(&mut |part, suffix, value| {
-                    bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
-                    if bytes <= MAX_TOGETHER {
-                        elements.push((id.key(part, suffix), value.to_vec()));
-                    }
-                });
-                if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + left, 0, 0) {
-                    return Ok(None);
-                }
-                self.cx.work().note_write();
-                let state = self.cx.queue();
-                for (key, value) in &elements {
-                    // The collection is new, and so are its elements.
-                    state.change_element(key, Some(value), Some(false));
-                }
-                division
-            }
+            true => Some(self.scatter_ahead(id, scatter)?),
+            false => self.scatter_together(id, other, scatter),
         };
-        if division.scattered == Scattered::No {
+        let Some(division) = division.filter(|it| it.scattered == Scattered::Yes) else {
             return Ok(None);
-        }
+        };
         Ok(Some(Value { bytes: division.root(id), tag: value_type.root_tag(), expires_at: None }))
+    }
+
+    /// A value that is written once and read whole is cheapest as one record.
+    fn is_worth_dividing(
+        &mut self,
+        key: &[u8],
+        value_type: ValueType,
+        length: usize,
+        occasion: Occasion,
+    ) -> Result<bool, CommandError> {
+        Ok(match length {
+            SHORTEST_DIVIDED.. => length <= MAX_VALUE_LENGTH,
+            _ => {
+                length > LONGEST_REWRITTEN
+                    && occasion == Occasion::Change
+                    && self.cx.find_start(key, |_, _| ())?.is_some()
+                    && !encoding_limits::keep_order_longer(
+                        &self.cx.data().config().current(),
+                        value_type,
+                    )
+            }
+        })
+    }
+
+    /// Writes the elements into as many batches as they need.
+    fn scatter_ahead(
+        &mut self,
+        id: CollectionId,
+        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    ) -> Result<Division, CommandError> {
+        let (mut packer, mut outcome, mut bytes) = (Packer::new(id), Ok(()), 0);
+        let division = scatter(&mut |part, suffix, value| {
+            if outcome.is_ok() {
+                bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
+                outcome = self
+                    .cx
+                    .charge_write(bytes)
+                    .and_then(|()| self.cx.limits().check_element(value.len()))
+                    .and_then(|()| self.write_ahead(|emit| packer.add(part, suffix, value, emit)));
+            }
+        });
+        outcome?;
+        self.write_ahead(|emit| packer.finish(division.compact, emit)).map(|()| division)
+    }
+
+    /// Writes the elements into the open batch, if it then has room for `other` bytes.
+    fn scatter_together(
+        &mut self,
+        id: CollectionId,
+        other: u64,
+        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    ) -> Option<Division> {
+        let (mut packer, mut records, mut bytes) = (Packer::new(id), WriteBatch::new(), 0);
+        let mut emit = |key: &[u8], effect: Effect<'_>| _ = records.push(key, effect);
+        let division = scatter(&mut |part, suffix, value| {
+            bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
+            if bytes <= MAX_TOGETHER {
+                packer.add(part, suffix, value, &mut emit);
+            }
+        });
+        if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + other, 0, 0) {
+            return None;
+        }
+        packer.finish(division.compact, &mut emit);
+        self.cx.work().note_write();
+        let state = self.cx.queue();
+        records.operations().for_each(|it| state.stage_record(it.key, it.effect));
+        Some(division)
     }
 
     /// Whether the elements of a new collection may be in earlier batches than its root.
@@ -130,17 +176,26 @@ impl Collections<'_, '_, '_> {
         self.cx.mode == Mode::Single && !self.cx.access.has_written
     }
 
-    /// Adds an element of a collection whose root is not written yet. Proposes the open batch if that
-    /// is large.
-    pub(in crate::handles) fn write_ahead(&mut self, key: &[u8], value: &[u8]) -> CommandResult {
-        self.cx.work().note_write();
-        let state = self.cx.queue();
-        state.change_element(key, Some(value), Some(false));
-        let (records, bytes) = state.gathered();
-        if self.may_write_ahead() && (records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES) {
-            self.cx.limits().make_room()?;
-        }
-        Ok(())
+    /// Adds records of a collection whose root is not written yet. Proposes the open batch whenever
+    /// that is large.
+    pub(in crate::handles) fn write_ahead(
+        &mut self,
+        write: impl FnOnce(&mut Emit<'_>),
+    ) -> CommandResult {
+        let mut outcome = Ok(());
+        write(&mut |key, effect| {
+            if outcome.is_err() {
+                return;
+            }
+            self.cx.work().note_write();
+            let state = self.cx.queue();
+            state.stage_record(key, effect);
+            let (records, bytes) = state.gathered();
+            if self.may_write_ahead() && (records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES) {
+                outcome = self.cx.limits().make_room();
+            }
+        });
+        Ok(outcome?)
     }
 
     /// The value of `from`, which was just read, as it is written to `to`. The elements of a large

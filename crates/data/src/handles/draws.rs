@@ -33,14 +33,14 @@ impl Draws {
         // The reply has `count` elements, however small the collection is.
         cx.work().expect_elements(count as u64)?;
         let all = Draws { count, positions: None };
-        let id = match cx.collections().find_decoded::<C>(key)? {
+        let root = match cx.collections().find_decoded::<C>(key)? {
             Found::Missing => return Ok((C::default(), Draws { count: 0, ..all })),
             Found::Small(stored) => return Ok((stored.value, all)),
-            Found::Large(root) => root.id,
+            Found::Large(root) => root,
         };
-        let length = Elements::of::<C>(cx, id).len()? as usize;
+        let length = Elements::of::<C>(cx, root.id).len()? as usize;
         if count >= length {
-            return Ok((cx.selections().gather(id, Needed::All)?, all));
+            return Ok((cx.selections().gather(root, Needed::All)?, all));
         }
         // The ranks are only drawn to know which elements repeat. The selection has other elements,
         // which were drawn with the same chance.
@@ -52,7 +52,7 @@ impl Draws {
         let positions = ranks.iter().map(|rank| different.partition_point(|other| other < rank));
         let positions = Some(positions.collect());
         Ok((
-            cx.selections().gather(id, Needed::Random(different.len()))?,
+            cx.selections().gather(root, Needed::Random(different.len()))?,
             Draws { count, positions },
         ))
     }

@@ -1,8 +1,8 @@
 //! Reads and changes large collections element by element.
 //!
 //! ```text
-//!  root ─▶ Elements ─┬─ uncommitted changes     write_path::elements
-//!                    └─ committed elements      the ordered keyspace `elements`
+//!  root ─▶ Elements ─▶ blocks ─┬─ uncommitted records     write_path::elements
+//!                              └─ committed records       the ordered keyspace `elements`
 //! ```
 //!
 //! The queue of the key remains locked, so no other command changes the collection. The store may
@@ -11,29 +11,28 @@
 //!
 //! A follower in a cluster has only committed elements. It applies no entry while a command reads.
 
-mod committed;
+mod change;
 mod copy;
 mod each;
 mod expiring;
 pub(super) mod random;
 mod ranks;
-mod stored;
+
 mod walk;
 
-use std::ops::Bound;
-
-use aryavarth::{EntryRef, RangeEnd, UnixMillis};
-use aryavarth_values::elements::{CollectionId, Element, MainParts, Part, root};
+use aryavarth::UnixMillis;
+use aryavarth_containment::uncontained_read;
+use aryavarth_values::elements::{CollectionId, Compact, Element, MainParts, Part, root};
 use aryavarth_values::list::End;
 use aryavarth_values::stream::Stream;
 use aryavarth_values::types::{Collection, ValueType};
-use aryavarth_write_path::{BatchId, ElementChange, State, Summary};
+use aryavarth_write_path::{BatchId, ChangedRecords, State, Summary};
 
-use self::stored::StoredElements;
 use self::walk::Walk;
 use super::collections::MALFORMED;
 use super::context::{LARGE, Value};
 use crate::Context;
+use crate::blocks::{self, Blocks, Committed, Unreadable};
 use crate::error::CommandError;
 
 /// The root of a large collection.
@@ -45,6 +44,7 @@ pub struct Root {
     pub expires_at: Option<UnixMillis>,
     /// When the last field of a hash expires, if all fields do.
     pub end: Option<UnixMillis>,
+    pub compact: Option<Compact>,
 }
 
 impl Root {
@@ -55,7 +55,13 @@ impl Root {
         expires_at: Option<UnixMillis>,
     ) -> Option<Root> {
         let id = CollectionId::of_root(bytes)?;
-        Some(Root { value_type, id, expires_at, end: root::end(bytes) })
+        Some(Root {
+            value_type,
+            id,
+            expires_at,
+            end: root::end(bytes),
+            compact: root::compact(bytes),
+        })
     }
 
     /// As [`read`](Root::read), for a value with the tag of a root.
@@ -66,7 +72,7 @@ impl Root {
 
 /// The elements of a large collection, as a command sees them.
 ///
-/// All functions fail if the store cannot be read; a write then changes nothing. Before a write, the
+/// All functions fail if the store cannot be read; a write then undoes its command. Before a write, the
 /// caller must [check](super::batch_limits::BatchLimits::check_elements) that it fits into a batch.
 pub struct Elements<'e, 'c, 's> {
     cx: &'e mut Context<'c, 's>,
@@ -107,13 +113,41 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
 }
 
 impl<'s> Elements<'_, '_, 's> {
-    fn stored(&mut self) -> StoredElements<'s> {
+    fn stored(&mut self) -> Committed<'s> {
         // A range reads ahead. So its error could reach a writer after the first write, which is too late.
         let may_move = !self.cx.spec.may_write() && self.cx.work().may_leave_worker();
         let longest = if may_move { LARGE } else { usize::MAX };
         let snapshot = self.cx.access.snapshot.clone();
         let waiting = self.cx.access.attempt.waiting();
-        StoredElements { keyspace: self.cx.data().databases.elements(), snapshot, waiting, longest }
+        Committed { keyspace: self.cx.data().databases.elements(), snapshot, waiting, longest }
+    }
+
+    /// Calls `read`, perhaps more than once. The reply waits for the uncommitted changes that it may have seen.
+    #[inline]
+    fn in_blocks<T>(
+        &mut self,
+        read: impl FnMut(&Blocks<'_>) -> blocks::Result<T>,
+    ) -> Result<T, CommandError> {
+        let (id, stored) = (self.id, self.stored());
+        let (mut changed, mut editor) = (None, None);
+        if self.cx.sees_uncommitted() {
+            let (state, own) = self.cx.access.queue_and_editor(self.cx.call.queue_id);
+            (changed, editor) =
+                (state.changed_records(id), self.cx.spec.may_write().then_some(&*own));
+        }
+        let (result, batch) =
+            stored.read_for(editor, changed, read).map_err(|error| self.unreadable(error))?;
+        batch.inspect(|batch| self.cx.depend_on(*batch));
+        Ok(result)
+    }
+
+    #[cold]
+    fn unreadable(&mut self, error: Unreadable) -> CommandError {
+        let error = match error {
+            Unreadable::Store(error) => self.cx.unreadable(*error),
+            Unreadable::Malformed => MALFORMED,
+        };
+        if self.cx.access.has_written { self.tear(error) } else { error }
     }
 
     /// The queue with the uncommitted changes. `None` on a follower.
@@ -148,16 +182,14 @@ impl<'s> Elements<'_, '_, 's> {
     pub fn read<R>(
         &mut self,
         key: &[u8],
-        take: impl FnMut(&[u8]) -> R,
+        mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let uncommitted = self.queue().and_then(|state| state.find_element(key));
-        if let Some(ElementChange { value, batch }) = uncommitted {
-            let taken = value.map(take);
-            self.cx.depend_on(batch);
-            return Ok(taken);
-        }
-        let found = self.stored().read(key, take);
-        found.map_err(|error| self.cx.unreadable(error))
+        let mut taken = None;
+        let exists = uncontained_read(|caller| {
+            let take = &mut |value: &[u8]| taken = Some(caller.resume(|| take(value)));
+            self.in_blocks(|blocks| blocks.get(key, take))
+        })?;
+        Ok(taken.filter(|_| exists))
     }
 
     /// Number of elements, without expired ones.
@@ -211,7 +243,7 @@ impl<'s> Elements<'_, '_, 's> {
         let mut summary = Summary { count, has_expiring, ..Summary::default() };
         if let Some(state) = self.queue() {
             // Later commands that use the number must wait for the same changes.
-            summary.batch = state.newest_uncommitted();
+            summary.batch = state.changed_records(id).and_then(ChangedRecords::newest);
             state.cache_summary(id, summary);
         }
         Ok(summary)
@@ -233,56 +265,15 @@ impl<'s> Elements<'_, '_, 's> {
     /// The ends of the collection if they are cached, see [`Summary::ends`].
     pub fn cached_ends(&mut self) -> Option<(u64, u64)> {
         let id = self.id;
-        self.queue().and_then(|state| state.read_summary(id, |summary| summary.ends))?.0
+        let (ends, batch) = self.queue()?.read_summary(id, |summary| summary.ends)?;
+        batch.inspect(|batch| self.cx.depend_on(*batch));
+        ends
     }
 
     /// Caches the ends of a list or a sorted set, see [`Summary::ends`]. `None` if items were added or
     /// removed anywhere in a list.
     pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
         self.update_summary(|summary| summary.ends = ends)
-    }
-
-    /// The value of the element with this key. `None` if it is missing, or if a committed element is
-    /// between `key` and `limit`, which is further towards `end`. The caller must know that no
-    /// uncommitted element is between them. So this needs no order of the uncommitted changes.
-    pub fn value_at_end(
-        &mut self,
-        key: &[u8],
-        limit: &[u8],
-        end: End,
-    ) -> Result<Option<Vec<u8>>, CommandError> {
-        self.cx.work().count_element()?;
-        let (range, from) = match end {
-            End::Left => ((Bound::Included(limit), Bound::Included(key)), RangeEnd::Start),
-            End::Right => ((Bound::Included(key), Bound::Included(limit)), RangeEnd::End),
-        };
-        let value_of = |entry: EntryRef<'_>| (entry.key == key).then(|| entry.value.to_vec());
-        let outermost = self.stored().in_order(|view| view.outermost(range, from, value_of));
-        let committed = match outermost.map_err(|error| self.cx.unreadable(error))? {
-            Some(None) => return Ok(None),
-            outermost => outermost.flatten(),
-        };
-        let Some(change) = self.queue().and_then(|state| state.find_element(key)) else {
-            return Ok(committed);
-        };
-        let (value, batch) = (change.value.map(<[u8]>::to_vec), change.batch);
-        self.cx.depend_on(batch);
-        Ok(value)
-    }
-
-    /// Whether there may be uncommitted changes of items that `LINSERT` has added.
-    pub fn may_have_inserted_items(&mut self) -> bool {
-        self.queue().is_none_or(|state| state.has_inserted_items())
-    }
-
-    /// The first or last element in a range of keys.
-    fn next(
-        &mut self,
-        (from, to): (Bound<&[u8]>, Bound<&[u8]>),
-        end: End,
-    ) -> Result<Option<Element>, CommandError> {
-        let keys = (from.map(<[u8]>::to_vec), to.map(<[u8]>::to_vec));
-        Walk::new(self, keys, end).expecting(1).first(self)
     }
 
     /// The element of a part that follows the one with `suffix`, which need not exist. With
@@ -295,24 +286,22 @@ impl<'s> Elements<'_, '_, 's> {
     ) -> Result<Option<Element>, CommandError> {
         let (from, to) = self.bounds(part);
         let key = self.id.key(part, suffix);
-        match end {
-            End::Left => self.next((Bound::Excluded(&key), Bound::Excluded(&to)), end),
-            End::Right => self.next((Bound::Included(&from), Bound::Excluded(&key)), end),
-        }
+        let keys = if end == End::Left { [&key[..], &[0]].concat()..to } else { from..key };
+        Walk::new(keys, end).first(self)
     }
 
     /// The first element of a part, or the last one.
     pub fn outermost(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
         let (from, to) = self.bounds(part);
-        self.next((Bound::Included(&from), Bound::Excluded(&to)), end)
+        Walk::new(from..to, end).first(self)
     }
 
     /// Iterates over the elements of a part whose suffixes are in `from..to`. With [`End::Right`], in
     /// reverse order.
-    pub fn walk(&mut self, part: Part, from: &[u8], to: Option<&[u8]>, end: End) -> Walk {
+    pub fn walk(&self, part: Part, from: &[u8], to: Option<&[u8]>, end: End) -> Walk {
         let to = to.map_or_else(|| self.id.end(part), |to| self.id.key(part, to));
         let from = self.id.key(part, from);
-        Walk::new(self, (Bound::Included(from), Bound::Excluded(to)), end)
+        Walk::new(from..to, end)
     }
 
     /// The elements of a part whose suffixes are in `from..to`.
@@ -328,16 +317,15 @@ impl<'s> Elements<'_, '_, 's> {
 
     fn collect(&mut self, mut walk: Walk) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
-        while let Some(element) = walk.next(self)? {
-            found.push(element.to_element());
+        while let Some(element) = walk.take(self)? {
+            found.push(element);
         }
         Ok(found)
     }
 
     /// Iterates over the main parts, which contain each element once.
-    pub fn walk_all(&mut self) -> Walk {
-        let range = self.id.range(self.parts);
-        Walk::new(self, (Bound::Included(range.start), Bound::Excluded(range.end)), End::Left)
+    pub fn walk_all(&self) -> Walk {
+        Walk::new(self.id.range(self.parts), End::Left)
     }
 
     /// The elements of the main parts.
@@ -366,59 +354,5 @@ impl<'s> Elements<'_, '_, 's> {
             found.extend(self.with_suffix(&suffix)?);
         }
         C::gather(&mut found.into_iter()).ok_or(MALFORMED)
-    }
-
-    /// Adds an element that does not exist.
-    pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> Result<(), CommandError> {
-        self.change(part, suffix, Some(value), false)
-    }
-
-    /// Replaces the value of an element that exists.
-    pub fn replace(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> Result<(), CommandError> {
-        self.change(part, suffix, Some(value), true)
-    }
-
-    /// Removes an element that exists.
-    pub fn remove(&mut self, part: Part, suffix: &[u8]) -> Result<(), CommandError> {
-        self.change(part, suffix, None, true)
-    }
-
-    /// `existed` is whether the element exists before the change.
-    fn change(
-        &mut self,
-        part: Part,
-        suffix: &[u8],
-        value: Option<&[u8]>,
-        existed: bool,
-    ) -> Result<(), CommandError> {
-        // Caches the summary, which the change then updates.
-        self.read_summary(|_| ())?;
-        self.cx.work().stay_on_thread();
-        let key = self.id.key(part, suffix);
-        if self.cx.access.attempt.is_running() {
-            // The store will compare the key with these records when it applies the change.
-            self.stored().keyspace.reader().request(&key);
-        }
-        let state = self.cx.queue();
-        state.change_element(&key, value, Some(existed));
-        let batch = state.open_batch();
-        if let Some(summary) = state.summary_mut(self.id) {
-            if part == self.parts.main {
-                let difference = i64::from(value.is_some()) - i64::from(existed);
-                summary.count = summary.count.saturating_add_signed(difference);
-            }
-            if let (Some((first, last)), Some(at)) = (&mut summary.ends, suffix.first_chunk())
-                && value.is_some()
-                && matches!(part, Part::Items | Part::Scores)
-            {
-                // The element may be beyond the ends.
-                let at = u64::from_be_bytes(*at);
-                (*first, *last) = (at.min(*first), at.max(*last));
-            }
-            summary.has_expiring |= part == Part::Expiring;
-            summary.batch = Some(batch);
-        }
-        self.cx.depend_on(batch);
-        Ok(())
     }
 }

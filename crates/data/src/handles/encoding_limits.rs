@@ -1,9 +1,14 @@
 //! The sizes from which Redis stores a collection in another encoding, as `CONFIG SET` has changed them.
 //!
-//! Values are stored in one way here. Only the reply of `OBJECT ENCODING` follows the limits.
+//! The reply of `OBJECT ENCODING` follows the limits, and raised ones delay the division of a value.
+
+use std::sync::LazyLock;
 
 use aryavarth_settings::{Bytes, Config};
 use aryavarth_values::rdb::Object;
+use aryavarth_values::types::ValueType;
+
+static DEFAULTS: LazyLock<Limits> = LazyLock::new(|| Limits::of(&Config::default()));
 
 #[derive(PartialEq)]
 struct Limits {
@@ -38,7 +43,19 @@ impl Listpack {
 
 /// Whether all limits have their defaults, which the stored encoding of a value assumes.
 pub(super) fn are_default(config: &Config) -> bool {
-    Limits::of(config) == Limits::of(&Config::default())
+    Limits::of(config) == *DEFAULTS
+}
+
+/// Whether Redis would keep the order of elements beyond the defaults. Blocks cannot, but one record does.
+pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool {
+    let (limits, default) = (Limits::of(config), &*DEFAULTS);
+    let is_raised =
+        |own: &Listpack, default: &Listpack| !default.holds(own.0, Some(own.1.length()));
+    match value_type {
+        ValueType::Hash => is_raised(&limits.hash, &default.hash),
+        ValueType::Set => is_raised(&limits.set, &default.set),
+        _ => false,
+    }
 }
 
 /// The encoding of a collection with the current limits. `stored` is its encoding with the defaults.

@@ -86,6 +86,12 @@ impl HashAt<'_, '_, '_> {
         match found {
             Found::Missing => header(reply, 0),
             Found::Small(()) => {}
+            Found::Large(root) if root.compact.is_some() => {
+                self.cx.collections().in_order::<Hash, _>(root, |fields| {
+                    header(reply, fields.len());
+                    fields.iter().for_each(|(name, value)| show(reply, name, value));
+                })?
+            }
             Found::Large(root) => {
                 let mut hash = Elements::of::<Hash>(self.cx, root.id);
                 // The header needs the number of fields that expire, so these are read before it.
@@ -214,7 +220,7 @@ impl HashAt<'_, '_, '_> {
 
     /// Replaces the value of the key, which must be a hash if it exists.
     pub fn replace(&mut self, hash: &Hash, event: &'static str) -> CommandResult {
-        self.cx.collections().store(self.key, hash, None, (KeyEvents::HASH, event))
+        self.cx.collections().replace(self.key, hash, (KeyEvents::HASH, event))
     }
 }
 

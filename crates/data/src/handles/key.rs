@@ -44,13 +44,16 @@ impl KeyAt<'_, '_, '_> {
     /// Also if a later release has written the value.
     pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
         self.cx
-            .read(self.key, |entry| ValueType::of(entry.tag, entry.value).ok_or(MALFORMED))?
+            .read_start(self.key, |entry, _| {
+                ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)
+            })?
             .transpose()
     }
 
     /// Whether the key has a value of another type. Counts no hit and no miss.
     pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
-        let found = self.cx.look_up(self.key, |entry| ValueType::of(entry.tag, entry.value))?;
+        let found =
+            self.cx.look_up_start(self.key, |entry, _| ValueType::of(entry.tag, entry.value))?;
         Ok(found.is_some_and(|found| found != Some(expected)))
     }
 
@@ -172,7 +175,7 @@ impl KeyAt<'_, '_, '_> {
     pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
         let config = self.cx.data().config.current();
         let has_default_limits = encoding_limits::are_default(&config);
-        let name = self.cx.read(self.key, |entry| {
+        let name = self.cx.collections().read_compact(self.key, |entry| {
             let stored = types::encoding(entry.tag, entry.value)?;
             let object =
                 if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
@@ -201,7 +204,7 @@ impl KeyAt<'_, '_, '_> {
     /// The time since the last use. Only known with an LRU policy, and zero otherwise.
     pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
         let (uses, keyspace) = (&self.cx.data().eviction.uses, self.cx.keyspace());
-        let version = self.cx.read(self.key, |entry| entry.version)?;
+        let version = self.cx.read_start(self.key, |entry, _| entry.version)?;
         Ok(version.map(|version| match uses.kept() {
             Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
             Kept::Nothing | Kept::Counts => Duration::ZERO,

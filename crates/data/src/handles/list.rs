@@ -81,7 +81,7 @@ impl ListAt<'_, '_, '_> {
                 let places = list::resolve(start, stop, list.len()? as usize);
                 reply.array(places.len());
                 list.each_at(Part::Items, places, End::Left, |item| {
-                    reply.bulk(item.value);
+                    reply.bulk(item.value());
                     Ok(())
                 })?;
             }
@@ -194,7 +194,10 @@ impl ListAt<'_, '_, '_> {
                         // Nothing changes, which needs no room in the batch.
                         return Ok(0);
                     }
-                    if cx.limits().has_room_for_elements(found.len() + 2, key.len())? {
+                    let items = found.iter().map(|it| (it.suffix(), item));
+                    let blocks =
+                        Elements::of::<List>(cx, root.id).bytes_of_blocks(Part::Items, items)?;
+                    if cx.limits().has_room_for_elements(found.len() + 2, blocks + key.len())? {
                         LargeList::of(cx, root).remove_items(&found)?;
                         cx.collections().changed::<List>(key, root.id, event)?;
                     } else {

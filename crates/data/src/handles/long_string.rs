@@ -33,9 +33,7 @@ fn elements<'e, 'c, 's>(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Elemen
 impl LongString {
     /// The string whose root the command has found and locked.
     pub fn open(cx: &mut Context<'_, '_>, id: CollectionId) -> Result<LongString, CommandError> {
-        if cx.sees_uncommitted()
-            && let Some((last, length)) = elements(cx, id).ends()?
-        {
+        if let Some((last, length)) = elements(cx, id).cached_ends() {
             return Ok(LongString { id, length: length as usize, last: last as usize });
         }
         let chunk = elements(cx, id).outermost(Part::Chunks, End::Right)?.ok_or(MALFORMED)?;
@@ -45,7 +43,8 @@ impl LongString {
         if string.has_fragments() {
             string.length = string.fragments(cx)?.0.len();
         }
-        if cx.sees_uncommitted() {
+        // Many short strings would displace the summaries of collections.
+        if cx.sees_uncommitted() && last > 0 {
             string.cache(cx)?;
         }
         Ok(string)

@@ -12,7 +12,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles |
-//! | `value` | the one handle of all module types |
+//! | `value` | the handle of module types |
+//! | `document` | the handle of JSON documents |
 //! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
 //! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
@@ -46,6 +47,7 @@ pub mod awaited_keys;
 pub mod batch_limits;
 pub mod changes;
 pub mod collections;
+mod compact;
 mod contained;
 pub mod context;
 pub mod copies;
@@ -53,12 +55,13 @@ mod detach;
 mod difference;
 pub mod distinct_keys;
 mod division;
+pub mod document;
 pub mod draws;
 mod elements;
 mod encoding_limits;
 pub mod hash;
 pub mod key;
-mod known_ranks;
+
 pub mod list;
 mod long_string;
 mod open_string;
@@ -69,6 +72,7 @@ pub mod prefetch;
 #[cfg(feature = "simulation")]
 pub mod probe;
 mod ranked;
+mod read;
 mod restore;
 mod selection;
 pub mod sequence;

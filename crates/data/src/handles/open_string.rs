@@ -14,7 +14,7 @@ use aryavarth::{Effect, UnixMillis, ValueTag};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
 use aryavarth_values::chunks::{self, Changed, Chunks, EXTENT, UNIT, fragments};
-use aryavarth_values::elements::{CollectionId, Part};
+use aryavarth_values::elements::{CollectionId, LONGEST_REWRITTEN, Part};
 use aryavarth_values::range::overwrite;
 use aryavarth_values::types::ValueType;
 
@@ -27,8 +27,6 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
-/// Maximum length of a record that a small change writes again, in bytes.
-pub(super) const LONGEST_REWRITTEN: usize = 900;
 /// Maximum length of a record that one change creates from a short or missing string, in bytes.
 const LONGEST_CREATED: usize = 64 << 10;
 /// Maximum length of a string that a write inside it divides into units, in bytes. Further writes

@@ -12,7 +12,7 @@
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-use aryavarth_values::elements::{MAX_NAME, MainParts, Part, name, unpack_score};
+use aryavarth_values::elements::{MAX_NAME, MainParts, Part, unpack_score};
 use aryavarth_values::set::Set;
 use aryavarth_values::sorted_set::SortedSet;
 use aryavarth_values::table::Table;
@@ -223,13 +223,20 @@ impl Operand {
                     }
                 }
             }
+            Members::Large { root, .. }
+                if root.compact.is_some() && root.value_type == ValueType::Set =>
+            {
+                // The result has the order of the operand.
+                let members = Members::Plain(cx.collections().gather(root)?);
+                return Operand { members, length: self.length }.each(cx, most, visit);
+            }
             Members::Large { root, .. } => {
                 let count = self.length.min(most);
                 cx.work().expect_elements(count as u64)?;
                 let mut walk = Elements::in_parts(cx, root.id, NAMES).walk_all().expecting(count);
-                while let Some(element) = walk.next(&mut Elements::in_parts(cx, root.id, NAMES))? {
-                    let score = read_score(element.value).ok_or(MALFORMED)?;
-                    if visit(cx, name(element.suffix()), score)?.is_break() {
+                while let Some(element) = walk.step(&mut Elements::in_parts(cx, root.id, NAMES))? {
+                    let score = read_score(element.value()).ok_or(MALFORMED)?;
+                    if visit(cx, element.name(), score)?.is_break() {
                         break;
                     }
                 }

@@ -3,20 +3,27 @@
 //! A search for an element waits for memory twice: for a leaf of the tree, and for the record. Here
 //! the searches of several requests wait at the same time. No reply depends on this.
 
-use crate::handles::access::DataAccess;
 use aryavarth::{EntryRef, Reader};
 use aryavarth_values::elements::{CollectionId, Part};
+
+use crate::handles::access::DataAccess;
 
 /// Longer names are not prefetched: their hash takes longer than the wait.
 const LONGEST_NAME: usize = 256;
 /// Longer records are not read. A root is short, and the client may lack permission for the key.
 const LONGEST_ROOT: u64 = 512;
 
+/// A smaller index is in the CPU cache, so a second search would take longer than the wait.
+const FEWEST_RECORDS: u64 = 1 << 16;
+
 /// Prefetches elements, each given by the key of its collection and its name.
 pub fn elements<'a>(
     access: &mut DataAccess<'_>,
     named: impl Iterator<Item = (&'a [u8], &'a [u8])>,
 ) {
+    if access.data.databases.elements().len() < FEWEST_RECORDS {
+        return;
+    }
     let mut last: Option<(&[u8], Option<CollectionId>)> = None;
     let mut starts = [Default::default(); Reader::MAX_PREFETCH];
     let mut count = 0;

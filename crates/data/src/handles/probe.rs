@@ -41,6 +41,11 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         self.0.write_together(work)
     }
 
+    /// Writes a value of any length as one record.
+    pub fn write_record(self, key: &[u8], effect: aryavarth::Effect<'_>) -> CommandResult {
+        self.0.write(key, effect, &[])
+    }
+
     /// The large collection at `key`.
     pub fn collection(&mut self, key: &[u8]) -> Result<CollectionId> {
         self.0
@@ -53,7 +58,7 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
     pub fn items(mut self, key: &[u8], places: Range<usize>, first: End) -> Result<Vec<Vec<u8>>> {
         let (id, mut items) = (self.collection(key)?, Vec::new());
         Elements::of::<List>(self.0, id).each_at(Part::Items, places, first, |item| {
-            items.push(item.value.to_vec());
+            items.push(item.value().to_vec());
             Ok(())
         })?;
         Ok(items)

@@ -8,7 +8,6 @@ use aryavarth_values::elements::{
 use aryavarth_values::list::End;
 use aryavarth_values::sorted_set::SortedSet;
 use aryavarth_values::sorted_set::interval::{Bound, Interval};
-use aryavarth_values::types::Collection;
 
 use super::collections::MALFORMED;
 use super::elements::{Elements, Root};
@@ -48,7 +47,7 @@ impl Ranked for SortedSet {
     }
 }
 
-/// A sorted set with records for each member.
+/// A sorted set whose members are elements.
 pub(super) struct LargeSortedSet<'e, 'c, 's> {
     pub elements: Elements<'e, 'c, 's>,
 }
@@ -62,8 +61,11 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
     fn places(&mut self, suffixes: Option<Suffixes>) -> Result<Range<usize>, CommandError> {
         let Some((from, to)) = suffixes else { return Ok(0..0) };
         let start = self.elements.rank(Part::Scores, &from)? as usize;
-        let length = self.elements.count_between(Part::Scores, &from, to.as_deref())? as usize;
-        Ok(start..start + length)
+        let end = match to {
+            Some(to) => self.elements.rank(Part::Scores, &to)? as usize,
+            None => self.count()?,
+        };
+        Ok(start..end.max(start))
     }
 
     /// The place of a member, and its score.
@@ -78,25 +80,45 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
 
     /// The members at `places`, which must exist.
     pub fn members_at(&mut self, places: Range<usize>) -> Result<SortedSet, CommandError> {
-        let is_last = places.start > 0 && places.end == self.elements.len()? as usize;
-        let end = if is_last { End::Right } else { End::Left };
-        let mut walk = self.elements.walk_places(Part::Scores, &places, end)?;
-        let (mut found, mut outermost) = (Vec::with_capacity(places.len()), None);
-        for _ in places.clone() {
-            let element = walk.next(&mut self.elements)?.ok_or(MALFORMED)?;
-            let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
-            let (key, value) =
-                (self.elements.key(Part::Names, &name_suffix(member)), pack_score(score));
-            found.push(Element { key, value: value.to_vec() });
-            outermost = outermost.or(Some(u64::from_be_bytes(value)));
+        if places.is_empty() {
+            return Ok(SortedSet::default());
         }
+        let end = self.nearer_end(&places)?;
+        let found = self.elements.copies_at(Part::Scores, places.clone(), end)?;
+        self.note_outermost(&found[0], places.start, end)?;
+        let members = found
+            .iter()
+            .map(|it| score_and_member(it.suffix()).map(|(score, member)| (member, score)));
+        members.collect::<Option<_>>().ok_or(MALFORMED)
+    }
+
+    /// The element of the member at `place`, which must exist, in [`Part::Scores`].
+    pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
+        let (places, end) = (place..place + 1, self.nearer_end(&(place..place + 1))?);
+        let found =
+            self.elements.walk_places(Part::Scores, &places, end)?.first(&mut self.elements)?;
+        let found = found.ok_or(MALFORMED)?;
+        self.note_outermost(&found, place, end).map(|()| found)
+    }
+
+    fn nearer_end(&mut self, places: &Range<usize>) -> Result<End, CommandError> {
+        Ok(if places.start > 0 && places.end == self.count()? { End::Right } else { End::Left })
+    }
+
+    /// Caches the score that was read first from `end` on, if it is the least or the greatest.
+    fn note_outermost(
+        &mut self,
+        element: &Element,
+        start: usize,
+        end: End,
+    ) -> Result<(), CommandError> {
+        let score = u64::from_be_bytes(*element.suffix().first_chunk().ok_or(MALFORMED)?);
         let (first, last) = self.elements.ends()?.unwrap_or((0, u64::MAX));
-        match outermost {
-            Some(score) if end == End::Right => self.elements.cache_ends(Some((first, score)))?,
-            Some(score) if places.start == 0 => self.elements.cache_ends(Some((score, last)))?,
-            _ => {}
+        match end {
+            End::Right => self.elements.cache_ends(Some((first, score))),
+            End::Left if start == 0 => self.elements.cache_ends(Some((score, last))),
+            End::Left => Ok(()),
         }
-        SortedSet::gather(&mut found.into_iter()).ok_or(MALFORMED)
     }
 }
 

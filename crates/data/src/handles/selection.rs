@@ -3,7 +3,7 @@
 //! ```text
 //!  HSET key a 1 b 2
 //!    small collection   all fields          ─▶ change ─▶ one record
-//!    large collection   fields a and b      ─▶ change ─▶ a record for each field that differs
+//!    large collection   fields a and b      ─▶ change ─▶ the blocks of the fields that differ
 //! ```
 //!
 //! So a command is written once, as if the collection had only the elements that it needs. The most
@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use aryavarth::{EntryRef, UnixMillis};
 use aryavarth_values::elements::{
-    CollectionId, MAX_NAME, name, name_suffix, split_deadline, suffix,
+    Compact, ElementList, MAX_NAME, name, name_suffix, split_deadline, suffix,
 };
 use aryavarth_values::sorted_set::SortedSet;
 use aryavarth_values::types::{Named, Stored};
@@ -24,7 +24,7 @@ use aryavarth_values::types::{Named, Stored};
 pub use self::named::NamedElements;
 use super::changes::Change;
 use super::collections::{Found, MALFORMED};
-use super::difference::{Difference, ElementList, scatter};
+use super::difference::{Difference, scatter};
 use super::elements::{Elements, Root, random};
 use super::page::{Extent, PageRequest};
 use super::ranked::{LargeSortedSet, Ranked};
@@ -108,12 +108,15 @@ impl Selections<'_, '_, '_> {
     /// The needed elements of a large collection.
     pub(in crate::handles) fn gather<C: Named>(
         &mut self,
-        id: CollectionId,
+        root: Root,
         needed: Needed<'_>,
     ) -> Result<C, CommandError> {
-        let mut elements = Elements::of::<C>(self.cx, id);
+        let mut elements = Elements::of::<C>(self.cx, root.id);
         match needed {
-            Needed::All => elements.gather(),
+            Needed::All => self.cx.collections().gather(root),
+            Needed::Random(count) if count as u64 >= elements.len()? => {
+                self.cx.collections().gather(root)
+            }
             Needed::Named(names) => {
                 let possible = names.iter().filter(|name| name.len() <= MAX_NAME);
                 elements.with_suffixes(possible.map(|name| name_suffix(name)))
@@ -136,7 +139,7 @@ impl Selections<'_, '_, '_> {
             Found::Small(Stored { value, expires_at }) => {
                 Ok(Selection { value, expires_at, large: None })
             }
-            Found::Large(root) => Selection::of_large(root, self.gather(root.id, needed)?),
+            Found::Large(root) => Selection::of_large(root, self.gather(root, needed)?),
         }
     }
 
@@ -149,7 +152,7 @@ impl Selections<'_, '_, '_> {
         match self.cx.collections().find_decoded::<C>(key)? {
             Found::Missing => Ok(C::default()),
             Found::Small(stored) => Ok(stored.value),
-            Found::Large(root) => self.gather(root.id, needed),
+            Found::Large(root) => self.gather(root, needed),
         }
     }
 
@@ -192,9 +195,9 @@ impl Selections<'_, '_, '_> {
         match self.cx.collections().find_collection(key, C::TYPE, |entry| take(entry.value))? {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
-            Found::Large(Root { id, .. }) => {
+            Found::Large(root) => {
                 let mut bytes = Vec::new();
-                self.gather::<C>(id, needed)?.encode(&mut bytes);
+                self.gather::<C>(root, needed)?.encode(&mut bytes);
                 Ok(Some(take(&bytes)))
             }
         }
@@ -212,6 +215,9 @@ impl Selections<'_, '_, '_> {
         match self.cx.collections().find_collection(key, C::TYPE, whole)? {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) if root.compact.is_some() => {
+                Ok(Some(take(&self.cx.collections().packed_by_root(root)?.bytes, Extent::Whole)))
+            }
             Found::Large(Root { id, .. }) => {
                 let found = Elements::of::<C>(self.cx, id).page(request)?;
                 let found = C::gather(&mut found.into_iter()).ok_or(MALFORMED)?;
@@ -229,20 +235,41 @@ impl Selections<'_, '_, '_> {
         key: &[u8],
         places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
     ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
-        let Stored { mut value, expires_at } =
-            match self.cx.collections().find_decoded::<SortedSet>(key)? {
-                Found::Missing => Stored::default(),
-                Found::Small(stored) => stored,
-                Found::Large(root) => {
-                    let mut set = LargeSortedSet::of(self.cx, root);
-                    let places = places(&mut set)?;
-                    let value = set.members_at(places)?;
-                    let places = 0..value.len();
-                    return Ok((Selection::of_large(root, value)?, places));
-                }
-            };
-        let places = places(&mut value)?;
-        Ok((Selection { value, expires_at, large: None }, places))
+        let (found, places) = self.find_places(key, places)?;
+        self.select_found(found, places)
+    }
+
+    /// The first half of [`select_places`](Selections::select_places): reads no members of a large set.
+    pub(in crate::handles) fn find_places(
+        &mut self,
+        key: &[u8],
+        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+    ) -> Result<(Found<Stored<SortedSet>>, Range<usize>), CommandError> {
+        let mut found = self.cx.collections().find_decoded::<SortedSet>(key)?;
+        let places = match &mut found {
+            Found::Missing => places(&mut SortedSet::default()),
+            Found::Small(stored) => places(&mut stored.value),
+            Found::Large(root) => places(&mut LargeSortedSet::of(self.cx, *root)),
+        };
+        Ok((found, places?))
+    }
+
+    /// The second half.
+    pub(in crate::handles) fn select_found(
+        &mut self,
+        found: Found<Stored<SortedSet>>,
+        places: Range<usize>,
+    ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
+        Ok(match found {
+            Found::Missing => (Selection::default(), places),
+            Found::Small(Stored { value, expires_at }) => {
+                (Selection { value, expires_at, large: None }, places)
+            }
+            Found::Large(root) => {
+                let value = LargeSortedSet::of(self.cx, root).members_at(places.clone())?;
+                (Selection::of_large(root, value)?, 0..places.len())
+            }
+        })
     }
 
     /// Writes the changes of a selection, which `change` describes, and publishes `event`. If the
@@ -270,7 +297,7 @@ impl Selections<'_, '_, '_> {
         let (root, old) = (before.root, &before.elements);
         let id = root.id;
         let rewrite = |cx: &mut Context<'_, '_>| {
-            let mut whole: C = Elements::of::<C>(cx, id).gather()?;
+            let mut whole: C = cx.collections().gather(root)?;
             whole.replace(&before.names::<C>(), value);
             cx.collections().store(key, &whole, *expires_at, event)
         };
@@ -278,7 +305,7 @@ impl Selections<'_, '_, '_> {
             // It must be one record now, for example because a name is too long.
             return rewrite(self.cx);
         };
-        let difference = Difference::between(old.iter(), new.iter());
+        let difference = Difference::of_lists(old, &new);
         if new.is_empty() && old.len() > MANY {
             let selected = before.names::<C>().len() as u64;
             if selected == Elements::of::<C>(self.cx, id).stored_len()? {
@@ -287,49 +314,45 @@ impl Selections<'_, '_, '_> {
                 return Ok(());
             }
         }
-        if !self.has_room_for_difference(key, &difference)? {
-            // One batch cannot contain so many changes.
+        if !self.can_save(key, root, &difference)? {
             return rewrite(self.cx);
         }
-        self.save_difference::<C>(key, root, &difference, event)
+        self.save_difference::<C>(key, root, difference, event)
     }
 
-    /// Writes a difference for which the batch has room, and publishes `event`.
+    /// Whether a difference can be written. Otherwise the whole collection must be.
+    fn can_save(
+        &mut self,
+        key: &[u8],
+        root: Root,
+        difference: &Difference<'_>,
+    ) -> Result<bool, CommandError> {
+        Ok(!root.compact.is_some_and(Compact::lacks_arrivals)
+            && self.has_room_for_difference(key, root.id, difference)?)
+    }
+
+    /// Writes the changed elements, and the root if that changes, too. Publishes `event`.
     fn save_difference<C: Named>(
         &mut self,
         key: &[u8],
         root: Root,
-        difference: &Difference<'_>,
+        mut difference: Difference<'_>,
         event: Event,
     ) -> CommandResult {
-        let write = |cx: &mut Context<'_, '_>| {
-            cx.selections().write_elements::<C>(key, root, difference, event)
-        };
-        // If all fields expire, the last deadline is read after the change, which may fail.
-        if C::MAIN == C::LAST
-            || Elements::of::<C>(self.cx, root.id).main_len()? > difference.removed_from(C::MAIN)
-        {
-            write(self.cx)
-        } else {
-            self.cx.write_together(write)
-        }
-    }
-
-    /// Writes the changed elements, and the root if its [end](Root::end) has changed.
-    fn write_elements<C: Named>(
-        &mut self,
-        key: &[u8],
-        root: Root,
-        difference: &Difference<'_>,
-        event: Event,
-    ) -> CommandResult {
-        self.write_difference::<C>(key, root.id, difference)?;
+        let compact = self.cx.collections().compact_after::<C>(root, &mut difference)?;
+        self.write_difference::<C>(key, root.id, &difference)?;
         let mut elements = Elements::of::<C>(self.cx, root.id);
-        let end = elements.end()?;
-        if end != root.end && !elements.is_empty()? {
-            self.cx.replace_root(key, C::TYPE, Root { end, ..root }, event);
-            return Ok(());
+        let has_lasting = difference.set().any(|((part, _), _)| part == C::MAIN);
+        if !has_lasting && elements.is_empty()? {
+            return self.cx.collections().changed::<C>(key, root.id, event);
         }
-        self.cx.collections().changed::<C>(key, root.id, event)
+        let changed =
+            Root { end: if has_lasting { None } else { elements.end()? }, compact, ..root };
+        if changed == root {
+            self.cx.note_change(key, root.id, event);
+        } else {
+            self.cx.replace_root(key, C::TYPE, changed, event);
+        }
+        Ok(())
     }
 }

@@ -49,6 +49,12 @@ impl SetAt<'_, '_, '_> {
         match found {
             Found::Missing => reply.set(0),
             Found::Small(()) => {}
+            Found::Large(root) if root.compact.is_some() => {
+                self.cx.collections().in_order::<Set, _>(root, |members| {
+                    reply.set(members.len());
+                    members.iter().for_each(|(member, _)| reply.bulk(member));
+                })?
+            }
             Found::Large(root) => {
                 let mut set = Elements::of::<Set>(self.cx, root.id);
                 let length = set.len()?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::KeyEvents;
-use aryavarth_values::elements::{Part, score_and_member, unpack_score};
+use aryavarth_values::elements::{Part, name_suffix, score_and_member, unpack_score};
 use aryavarth_values::list;
 use aryavarth_values::sorted_set::{Changes, Condition, Entries, SortedSet};
 use aryavarth_values::types::ValueType;
@@ -21,7 +21,7 @@ use super::collections::{Found, MALFORMED};
 use super::draws::Draws;
 use super::page::{Extent, PageRequest};
 use super::ranked::{LargeSortedSet, Ranked};
-use super::selection::{Needed, Selection};
+use super::selection::Needed;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -161,8 +161,10 @@ impl SortedSetAt<'_, '_, '_> {
                     Direction::Forward => list::End::Left,
                     Direction::Reverse => list::End::Right,
                 };
+                let mut key = Vec::new();
                 return set.elements.each_at(Part::Scores, places, first, |element| {
-                    let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
+                    let (score, member) =
+                        score_and_member(element.with_key(&mut key).suffix()).ok_or(MALFORMED)?;
                     show((member, score), reply);
                     Ok(())
                 });
@@ -281,49 +283,59 @@ impl SortedSetAt<'_, '_, '_> {
             Span::Scores(_) => "zremrangebyscore",
             Span::Members(_) => "zremrangebylex",
         };
-        let (stored, places) =
-            self.cx.selections().select_places(self.key, |set| span.places(set))?;
-        let removed = places.len();
-        if removed > 0 {
-            self.remove_places(stored, places, event)?;
-        }
-        Ok(removed)
+        self.remove_places(|set| span.places(set), event, |_, _| ())
     }
 
     /// Removes up to `count` members from an end. Returns them, the outermost first. `None` if the set
     /// does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
-        let mut length = 0;
-        let (stored, places) = self.cx.selections().select_places(self.key, |set| {
+        let (mut length, mut members) = (0, Vec::new());
+        let places = |set: &mut dyn Ranked| {
             length = set.count()?;
             Ok(end.places(count, length))
+        };
+        self.remove_places(places, end.event(), |member, score| {
+            members.push((member.to_vec(), score))
         })?;
-        if length == 0 {
-            return Ok(None);
-        }
-        let members = stored.value.slice(places.clone());
-        let mut members: Vec<Scored> =
-            members.map(|(member, score)| (member.to_vec(), score)).collect();
         if end == End::Max {
             members.reverse();
         }
-        if !places.is_empty() {
-            self.remove_places(stored, places, end.event())?;
-        }
-        Ok(Some(members))
+        Ok((length > 0).then_some(members))
     }
 
+    /// Removes members, and passes them to `show` in ascending order. Returns their number.
     fn remove_places(
         &mut self,
-        mut stored: Selection<SortedSet>,
-        places: Range<usize>,
+        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
         event: &'static str,
-    ) -> CommandResult {
-        let change = Change::partial(self.cx, self.key, |it| {
-            it.remove_scores(stored.value.slice(places.clone()).map(|(member, _)| member));
-        });
-        stored.value.remove_places(places);
-        self.cx.selections().save(self.key, &stored, change, (KeyEvents::SORTED_SET, event))
+        mut show: impl FnMut(&[u8], f64),
+    ) -> Result<usize, CommandError> {
+        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::SORTED_SET, event));
+        let (found, places) = cx.selections().find_places(key, places)?;
+        if places.is_empty() {
+            return Ok(0);
+        }
+        if let (&Found::Large(root), 1) = (&found, places.len()) {
+            // A queue pops one member, which takes less time without a selection.
+            let element = LargeSortedSet::of(cx, root).member_at(places.start)?;
+            let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
+            show(member, score);
+            cx.limits().check_elements(4, 2 * (member.len() + key.len()))?;
+            Change::partial(cx, key, |it| it.remove_scores([member])).write(cx, |cx| {
+                let mut elements = LargeSortedSet::of(cx, root).elements;
+                elements.remove(Part::Scores, element.suffix())?;
+                elements.remove(Part::Names, &name_suffix(member))?;
+                cx.collections().changed::<SortedSet>(key, root.id, event)
+            })?;
+            return Ok(1);
+        }
+        let (mut stored, places) = cx.selections().select_found(found, places)?;
+        let members = || stored.value.slice(places.clone());
+        members().for_each(|(member, score)| show(member, score));
+        let change =
+            Change::partial(cx, key, |it| it.remove_scores(members().map(|(member, _)| member)));
+        stored.value.remove_places(places.clone());
+        cx.selections().save(key, &stored, change, event).map(|()| places.len())
     }
 
     /// Replaces the value of the key, which may have any type.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use aryavarth::{Effect, EntryRef, UnixMillis, ValueTag};
+use aryavarth::{Effect, EntryRef, UnixMillis, ValuePart, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::bits::{self, Bit, Search, Span};
@@ -49,6 +49,11 @@ enum Record {
 impl StringAt<'_, '_, '_> {
     /// Length in bytes; 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
+        let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
+        if let Some(Some(length)) = self.cx.look_up_start(self.key, plain)? {
+            self.cx.counted(self.key, Some(()));
+            return Ok(length);
+        }
         let length = |entry: EntryRef<'_>| entry.value.len();
         match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
             Found::Missing => Ok(0),
@@ -59,7 +64,7 @@ impl StringAt<'_, '_, '_> {
 
     /// As [`len`](StringAt::len), without counting a hit or a miss. `None` if the value has another type.
     pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
-        match self.cx.look_up(self.key, |entry| (entry.tag, entry.value.len()))? {
+        match self.cx.look_up_start(self.key, |entry, length| (entry.tag, length))? {
             None => Ok(Some(0)),
             Some((ValueTag::PLAIN, length)) => Ok(Some(length)),
             Some((tag, _)) if tag == ValueType::String.root_tag() => self.len().map(Some),
@@ -119,6 +124,13 @@ impl StringAt<'_, '_, '_> {
         part: impl Fn(usize) -> Range<usize>,
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
+        let plain = |EntryRef { tag, value, .. }: EntryRef<'_>, length| {
+            (tag == ValueTag::PLAIN)
+                .then(|| take(if value.len() == length { &value[part(length)] } else { value }))
+        };
+        if let Some(Some(taken)) = self.cx.look_up_part(self.key, ValuePart::Range(&part), plain)? {
+            return Ok(self.cx.counted(self.key, Some(taken)));
+        }
         let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
             Found::Missing => Ok(None),

@@ -1,4 +1,4 @@
-//! The handle of all [module types](aryavarth_values::module).
+//! The handle of all [module types](aryavarth_values::module) but [JSON](super::document).
 //!
 //! ```text
 //!  let (state, mut value) = cx.value::<T>(key)?;     `None` if the key does not exist
@@ -87,11 +87,6 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         Ok((Some(state.ok_or(MALFORMED)?), value))
     }
 
-    /// For counting work and memory. The key must not be written through it.
-    pub fn context(&mut self) -> &mut Context<'c, 's> {
-        self.cx
-    }
-
     /// A copy of `length` bytes of the body, which counts as memory of clients.
     pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
         self.cx.work().expect_bytes(length)?;
@@ -129,11 +124,6 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             describe().into_iter().for_each(|command| it.add(command));
         });
         self.store(state, event, change)
-    }
-
-    /// Removes the key, and publishes `event` if it existed.
-    pub fn remove(self, event: &'static str) {
-        self.cx.remove_noting(self.key, &[(KeyEvents::MODULE, event)]);
     }
 
     fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
@@ -207,7 +197,7 @@ impl<T: DataType> Body for ValueAt<'_, '_, '_, T> {
 }
 
 /// A copy of the record of `key`. If that is a root, its chunks are locked.
-fn find(
+pub(super) fn find(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     value_type: ValueType,

@@ -124,7 +124,7 @@ impl Work<'_, '_, '_> {
     /// # Errors
     /// If the record is too long for its worker, or cannot be read.
     pub fn expect_value(&mut self, key: &[u8]) -> CommandResult {
-        let length = self.cx.find(key, |entry| entry.value.len())?;
+        let length = self.cx.find_start(key, |_, length| length)?;
         self.expect_bytes(length.unwrap_or(0))
     }
 
@@ -198,9 +198,15 @@ impl Work<'_, '_, '_> {
     /// Called for each element that a command reads. Also checks the memory of the command.
     #[inline]
     pub fn count_element(&mut self) -> CommandResult {
-        self.expect_elements(1)?;
-        self.cx.access.element_reads.count += 1;
-        if self.cx.access.element_reads.count.is_multiple_of(REPIN_INTERVAL) {
+        self.count_elements(1)
+    }
+
+    /// As [`count_element`](Work::count_element), for many that it has read at once.
+    pub(super) fn count_elements(&mut self, count: usize) -> CommandResult {
+        self.expect_elements(count as u64)?;
+        let before = self.cx.access.element_reads.count;
+        self.cx.access.element_reads.count += count;
+        if before % REPIN_INTERVAL + count >= REPIN_INTERVAL {
             self.cx.access.reader.interrupted(|| ());
             self.check_client()?;
         }

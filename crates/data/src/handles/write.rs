@@ -77,11 +77,7 @@ impl Context<'_, '_> {
         if expires_at.is_some_and(|at| at <= self.now()) {
             self.remove(key);
         } else {
-            self.stage_record(
-                key,
-                Effect::Set { value: &value, tag: root.tag, expires_at },
-                &[event],
-            );
+            self.stage(key, Effect::Set { value: &value, tag: root.tag, expires_at }, &[event]);
         }
         Ok(())
     }
@@ -105,7 +101,9 @@ impl Context<'_, '_> {
         if written.is_err() {
             self.queue().roll_back(savepoint);
             self.call.depends = earlier;
+            self.access.editor.forget();
         }
+        self.queue().release(savepoint);
         written
     }
 
@@ -136,10 +134,16 @@ impl Context<'_, '_> {
             }
         }
         self.stage(key, effect, events);
+        if let Effect::Set { value, tag, .. } = effect
+            && let Some(id) = CollectionId::of_record(tag, value)
+        {
+            let keyspace = self.access.keyspace.number();
+            stage_owner(self.queue(), id, (keyspace, key));
+        }
         Ok(())
     }
 
-    /// Writes the root of a large collection again, because its [end](Root::end) has changed. The caller
+    /// Writes the root of a large collection again, because more than its id has changed. The caller
     /// has [checked](crate::handles::selection::Selections::has_room_for_difference) that the batch has room.
     pub(super) fn replace_root(
         &mut self,
@@ -148,8 +152,8 @@ impl Context<'_, '_> {
         root: Root,
         event: Event,
     ) {
-        let Root { id, expires_at, end, .. } = root;
-        let bytes = id.root_until(end);
+        let Root { id, expires_at, end, compact, .. } = root;
+        let bytes = id.root_until(end, compact);
         let tag = value_type.root_tag();
         let (value, expires_at) = types::record(tag, bytes, expires_at);
         self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
@@ -171,18 +175,7 @@ impl Context<'_, '_> {
             self.access.refused_write = Some(error);
             return;
         }
-        self.stage_record(key, effect, events);
-        if let Effect::Set { value, tag, .. } = effect
-            && let Some(id) = CollectionId::of_record(tag, value)
-        {
-            let keyspace = self.access.keyspace.number();
-            stage_owner(self.queue(), id, (keyspace, key));
-        }
-    }
 
-    /// Adds the record of a key that the command may write.
-    #[inline(always)]
-    fn stage_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
         debug_assert!(
             // A shard may be split while a command runs on another thread. Its effects are refused then.
             self.data().is_sharded()
@@ -268,7 +261,7 @@ impl Context<'_, '_> {
     fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
         let is_removed = effect == Effect::Remove;
         let is_absent = (is_removed || self.data().events().wants(KeyEvents::NEW))
-            && self.look_up(key, |_| ()).is_ok_and(|found| found.is_none());
+            && self.look_up_start(key, |_, _| ()).is_ok_and(|found| found.is_none());
         match (is_absent, is_removed) {
             (false, _) => self.notes_of(key, events),
             (true, false) => self.notes_of(key, &[&[NEW], events].concat()),

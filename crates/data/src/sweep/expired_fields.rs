@@ -14,8 +14,9 @@ use aryavarth_settings::KeyEvents;
 use aryavarth_values::elements::{
     CollectionId, ElementRef, Part, name, name_suffix, read_owner, split_deadline, suffix,
 };
-use aryavarth_write_path::{Commands, Note, State};
+use aryavarth_write_path::{ChangedRecords, Commands, Note, State};
 
+use super::elements;
 use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::changes::records;
@@ -25,47 +26,49 @@ use crate::sweep::{batch_limit, lock};
 /// Maximum number of fields that one batch removes. They are checked while the queue is locked.
 const AT_ONCE: usize = 128;
 
+pub(super) struct Removal {
+    pub batch: Bookkeeping,
+    pub fields: usize,
+    /// Whether the hash may have further expired fields.
+    pub has_more: bool,
+}
+
 /// Removes some expired fields of a collection, if there are any.
-pub(super) fn remove_some(
-    data: &Data,
-    id: CollectionId,
-) -> Result<Option<Bookkeeping>, CommandError> {
+pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Removal>, CommandError> {
     // A field has several elements.
     let limit = batch_limit(data, id).div_ceil(2).min(AT_ONCE);
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
     let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
-    let expired = data.databases.elements().range(range).keys();
-    let expired = expired.take(limit).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
+    let (expired, has_more) = elements::keys_in(data, &range, limit)?;
     if expired.is_empty() {
         return Ok(None);
     }
     // Loads the fields into memory, so that nothing waits for the disk while the queue is locked.
     for key in &expired {
-        find_field(data, id, key)?;
+        elements_of_field(data, None, id, key)?;
     }
     let notes = notes(data, id)?;
     let Some(mut state) = lock(data, id) else { return Ok(None) };
     let (mut removed, term) = (Vec::new(), state.term());
-    for key in expired {
-        removed.extend(elements_of_field(data, &mut state, id, key)?);
+    for key in &expired {
+        removed.extend(elements_of_field(data, state.changed_records(id), id, key)?);
     }
     // Another leader may have changed the hash while it was read.
     if removed.is_empty() || !data.leads(&mut state) || state.term() != term {
         return Ok(None);
     }
-    if state.has_much_gathered() {
-        state.propose_gathered();
-    }
-    if data.write_queues.observed().wants_descriptions() {
-        describe(data, &mut state, id, &removed)?;
-    }
-    Ok(Some(Bookkeeping::stage(data, state, |state| {
-        removed.iter().for_each(|key| state.stage_element(key, None));
+    let batch = elements::remove(data, state, (id, &removed), |state| {
         // Some removed elements may only be earlier deadlines of fields that still exist.
         if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
             state.annotate(notes);
         }
-    })))
+        if data.write_queues.observed().wants_descriptions() {
+            describe(data, state, id, &removed)
+        } else {
+            Ok(())
+        }
+    })?;
+    Ok(batch.map(|batch| Removal { batch, fields: expired.len(), has_more }))
 }
 
 /// Describes the removal of these elements as `HDEL`, if a key still has the collection.
@@ -90,11 +93,12 @@ fn describe(
     Ok(())
 }
 
-/// The event for the key of a hash that loses expired fields. Empty if the whole hash has expired:
+/// The notifications for the key of a hash that loses expired fields. Empty if the whole hash has expired:
 /// its key has other events.
 fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     let mut notes = Vec::new();
-    if !data.events().wants(KeyEvents::HASH) {
+    let observed = data.write_queues.observed();
+    if !data.events().wants(KeyEvents::HASH) && !observed.wants_all() {
         return Ok(notes);
     }
     let (databases, owner) = (&data.databases, id.key(Part::Owner, &[]));
@@ -104,45 +108,26 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     let reader = databases.keyspace(database).reader();
     let root = reader.read(key, |entry| CollectionId::of_root(entry.value))?;
     if root.flatten() == Some(id) {
-        data.write_queues.observed().note_event(
-            &mut notes,
-            KeyEvents::HASH,
-            "hexpired",
-            database,
-            key,
-        );
+        if observed.wants_all() {
+            // Clients that track the key learn of it, and `describe` covers the change.
+            notes.extend([Note::Changed { keyspace, key: key.into() }, Note::CoveredElements]);
+        }
+        observed.note_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
     }
     Ok(notes)
 }
 
 /// The keys of the elements that a field has left behind. `expired` is the one in [`Part::Deadlines`].
-/// Empty if uncommitted changes contain the field.
+/// Empty if the field has changed since that was read.
 fn elements_of_field(
     data: &Data,
-    state: &mut State,
-    id: CollectionId,
-    expired: Vec<u8>,
-) -> Result<Vec<Vec<u8>>, CommandError> {
-    let Some((field, is_current)) = find_field(data, id, &expired)? else {
-        return Ok(Vec::new());
-    };
-    if state.find_element(&expired).is_some() || state.find_element(&field).is_some() {
-        return Ok(Vec::new());
-    }
-    // The field may have got another deadline since `expired` was read.
-    if is_current { Ok(vec![expired, field]) } else { Ok(vec![expired]) }
-}
-
-/// The key of the element in [`Part::Expiring`] that belongs to one in [`Part::Deadlines`], and
-/// whether it has the same deadline. `None` if `expired` is malformed.
-fn find_field(
-    data: &Data,
+    changed: Option<ChangedRecords<'_>>,
     id: CollectionId,
     expired: &[u8],
-) -> Result<Option<(Vec<u8>, bool)>, CommandError> {
-    let Some((deadline, name)) = split_deadline(suffix(expired)) else { return Ok(None) };
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let Some((deadline, name)) = split_deadline(suffix(expired)) else { return Ok(Vec::new()) };
     let field = id.key(Part::Expiring, &name_suffix(name));
-    let reader = data.databases.elements().reader();
-    let current = reader.read(&field, |entry| split_deadline(entry.value).map(|(at, _)| at))?;
-    Ok(Some((field, current.flatten() == Some(deadline))))
+    let current = elements::read(data, changed, &field, |it| split_deadline(it).map(|(at, _)| at))?;
+    let own = elements::read(data, changed, expired, |_| expired.to_vec())?;
+    Ok(own.into_iter().chain((current.flatten() == Some(deadline)).then_some(field)).collect())
 }

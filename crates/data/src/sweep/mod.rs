@@ -19,6 +19,7 @@
 //! the pending entries of removed groups of large streams.
 
 pub(crate) mod deleted;
+mod elements;
 pub(crate) mod expired_fields;
 pub(crate) mod removed_groups;
 
@@ -120,6 +121,8 @@ struct Sweep {
     /// Those that are removed next.
     due: Vec<CollectionId>,
     unfinished: Option<Unfinished>,
+    /// Number of expired fields that may be removed before the sweep waits for a batch.
+    unawaited_fields: usize,
     /// Number of removed records of deleted collections.
     removed: u64,
     /// The first failure, because of which some elements remain.
@@ -143,6 +146,7 @@ impl Sweep {
             rootless: BTreeMap::new(),
             due: Vec::new(),
             unfinished: None,
+            unawaited_fields: 0,
             removed: 0,
             failure: None,
         }
@@ -153,7 +157,7 @@ impl Sweep {
     fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
         while !data.shutdown.is_requested() {
             let outcome = match self.unfinished {
-                Some(Unfinished::Hash(id)) => expired_fields::remove_some(data, id),
+                Some(Unfinished::Hash(id)) => self.remove_fields(data, id),
                 Some(Unfinished::Stream(id)) => removed_groups::remove_some(data, id),
                 Some(Unfinished::Deleted(id)) => {
                     self.due.push(id);
@@ -177,6 +181,24 @@ impl Sweep {
             }
         }
         None
+    }
+
+    /// Waits only after many fields, so that the removals of small hashes share their commits. If one
+    /// of them fails, the next sweep repeats it.
+    fn remove_fields(
+        &mut self,
+        data: &Data,
+        id: CollectionId,
+    ) -> Result<Option<Bookkeeping>, CommandError> {
+        let Some(removal) = expired_fields::remove_some(data, id)? else { return Ok(None) };
+        if !removal.has_more
+            && let Some(left) = self.unawaited_fields.checked_sub(removal.fields)
+        {
+            self.unawaited_fields = left;
+            return Ok(None);
+        }
+        self.unawaited_fields = batch_limit(data, id) / 2;
+        Ok(Some(removal.batch))
     }
 
     fn remove_due(&mut self, data: &Data) -> Option<Bookkeeping> {
@@ -273,10 +295,11 @@ fn is_followed(data: &Data, queue_id: QueueId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_write_path::{Locked, QueueIds};
+
     use super::*;
     use crate::testing::{RefusingLog, data_with_log};
     use crate::write_lock::WriteLock;
-    use aryavarth_write_path::{Locked, QueueIds};
 
     #[test]
     fn a_sweep_that_removes_elements_is_soon_followed_by_another() {

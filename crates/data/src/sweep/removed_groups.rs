@@ -12,6 +12,7 @@ use std::ops::Range;
 use aryavarth_values::elements::{CollectionId, Part, suffix};
 use aryavarth_values::stream::{ElementKey, REMOVED_LIST_KEYS};
 
+use super::elements;
 use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
@@ -24,44 +25,27 @@ pub(super) fn remove_some(
     data: &Data,
     id: CollectionId,
 ) -> Result<Option<Bookkeeping>, CommandError> {
-    let elements = data.databases.elements();
-    let (from, to) = REMOVED_LIST_KEYS;
-    // Each list, with the keys to remove.
-    let (mut found, mut room) = (Vec::new(), batch_limit(data, id));
-    for removed in elements.range(keys_between(id, from, to)).keys() {
-        let removed = removed?;
+    let ((from, to), limit, mut keys) = (REMOVED_LIST_KEYS, batch_limit(data, id), Vec::new());
+    for removed in elements::keys_in(data, &keys_between(id, from, to), limit)?.0 {
         let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
         let (from, to) = list.keys();
-        let entries = elements.range(keys_between(id, &from, &to)).keys();
-        let mut keys = entries.take(room).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
-        room -= keys.len();
-        // Without room, some entries may remain, and so does the list.
-        if room > 0 {
-            keys.push(removed.clone());
-            room -= 1;
-        }
-        found.push((removed, keys));
-        if room == 0 {
+        let (entries, has_more) =
+            elements::keys_in(data, &keys_between(id, &from, &to), limit - keys.len())?;
+        // The list remains as long as some entries may.
+        keys.extend(entries.into_iter().chain((!has_more).then_some(removed)));
+        if keys.len() >= limit {
             break;
         }
     }
-    if found.is_empty() {
+    if keys.is_empty() {
         return Ok(None);
     }
-    let Some(mut state) = lock(data, id) else { return Ok(None) };
-    // The removal of a group may still fail.
-    found.retain(|(removed, _)| state.find_element(removed).is_none());
-    if found.is_empty() {
-        return Ok(None);
-    }
-    if state.has_much_gathered() {
-        state.propose_gathered();
-    }
-    Ok(Some(Bookkeeping::stage(data, state, |state| {
-        found.iter().flat_map(|(_, keys)| keys).for_each(|key| state.stage_element(key, None));
+    let Some(state) = lock(data, id) else { return Ok(None) };
+    elements::remove(data, state, (id, &keys), |state| {
         // The cached number of elements is now wrong.
         state.drop_summary(id);
-    })))
+        Ok(())
+    })
 }
 
 /// The keys of a stream whose suffixes are in `from..to`.
@@ -73,7 +57,6 @@ fn keys_between(id: CollectionId, from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
 mod tests {
 
     use aryavarth_topology::Slot;
-
     use aryavarth_values::stream::{PendingList, StreamId};
 
     use super::*;

@@ -3,7 +3,7 @@
 //! ```text
 //!  a block:  length u32 | leaves, together that long | crc u32       the last block is empty
 //!  a leaf:   length of the separator u32 | length of the prefix u8 | count u8 |
-//!            separator | prefix | entries, u64 each
+//!            separator | prefix | entries, u64 each | heads, three u64 each, if count has bit 7
 //! ```
 //!
 //! Separator and prefix are parts of keys, see [`StoredLeaf`]. So loading reads no record. The
@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::ordered::{Snapshot, StoredLeaf, Tree};
+use crate::ordered::{HEAD_WORDS, Head, Snapshot, StoredLeaf, Tree, WITH_HEADS};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 use crate::throttle::Throttle;
@@ -94,12 +94,14 @@ fn checksum(keyspace: KeyspaceNumber, number: u32, block: &[u8]) -> u32 {
 }
 
 fn encode(leaf: &StoredLeaf, out: &mut Vec<u8>) {
-    let StoredLeaf { separator, prefix, entries } = leaf;
+    let StoredLeaf { separator, prefix, entries, heads } = leaf;
+    let flag = if heads.is_empty() { 0 } else { WITH_HEADS };
     out.extend_from_slice(&(separator.len() as u32).to_le_bytes());
-    out.extend_from_slice(&[prefix.len() as u8, entries.len() as u8]);
+    out.extend_from_slice(&[prefix.len() as u8, entries.len() as u8 | flag]);
     out.extend_from_slice(separator);
     out.extend_from_slice(prefix);
-    entries.iter().for_each(|entry| out.extend_from_slice(&entry.to_le_bytes()));
+    let words = entries.iter().chain(heads.iter().flat_map(|head| &head.0));
+    words.for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
 }
 
 /// The first leaf of `bytes`, and the rest. `None` if it is not valid.
@@ -107,9 +109,14 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
     let (header, rest) = bytes.split_at_checked(LEAF_HEADER)?;
     let (separator, rest) = rest.split_at_checked(u32_at(header, 0) as usize)?;
     let (prefix, rest) = rest.split_at_checked(header[4].into())?;
-    let (entries, rest) = rest.split_at_checked(usize::from(header[5]) * 8)?;
+    let (entries, rest) = rest.split_at_checked(usize::from(header[5] & !WITH_HEADS) * 8)?;
+    let length = if header[5] & WITH_HEADS == 0 { 0 } else { entries.len() * HEAD_WORDS };
+    let (heads, rest) = rest.split_at_checked(length)?;
+    let head = |bytes| Head(std::array::from_fn(|word| u64_at(bytes, 8 * word)));
+    let heads = heads.chunks_exact(8 * HEAD_WORDS).map(head).collect();
     let entries: Vec<u64> = entries.chunks_exact(8).map(|entry| u64_at(entry, 0)).collect();
-    let leaf = StoredLeaf { separator: separator.to_vec(), prefix: prefix.to_vec(), entries };
+    let leaf =
+        StoredLeaf { separator: separator.to_vec(), prefix: prefix.to_vec(), entries, heads };
     leaf.is_valid().then_some((leaf, rest))
 }
 
@@ -156,6 +163,9 @@ fn each_leaf(
         let mut entries = Vec::with_capacity(leaf.entries.len());
         for bits in leaf.entries {
             let entry = located(bits, places).ok_or_else(invalid)?;
+            if entry.is_none() && !leaf.heads.is_empty() {
+                leaf.heads.remove(entries.len());
+            }
             entries.extend(entry.map(|entry| entry.to_bits()));
         }
         leaf.entries = entries;

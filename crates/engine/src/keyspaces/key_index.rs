@@ -2,7 +2,7 @@
 
 use crate::ids::Location;
 use crate::index::{Index, IndexWriter, KeyHash, TableNumber};
-use crate::ordered::{Batch, Records, Tree, View};
+use crate::ordered::{Batch, Records, Target, Tree, View};
 use crate::reclaim::{Guard, pin};
 
 /// Finds the newest record of a key. Callers pass a key with its hash, as each kind needs one of
@@ -120,18 +120,30 @@ impl KeyIndex {
         &self,
         hash: KeyHash,
         key: &[u8],
-        location: Location,
+        target: Target,
         records: &R,
     ) -> Result<(), R::Error> {
         match self {
-            KeyIndex::Hashed(index) => index.writer().insert(hash, location),
+            KeyIndex::Hashed(index) => index.writer().insert(hash, target.location),
             KeyIndex::Ordered(tree) => {
                 let mut batch = tree.batch();
-                batch.insert(key, location, records)?;
+                batch.insert(key, target, records)?;
                 batch.commit();
             }
         }
         Ok(())
+    }
+
+    /// Replaces the record of `key` at `old`, during recovery. Returns whether it was there.
+    pub fn replace(&self, hash: KeyHash, key: &[u8], old: Location, new: Target) -> bool {
+        match self.lock() {
+            IndexLock::Ordered(mut batch) => {
+                let is_replaced = batch.overwrite(key, old, new);
+                batch.commit();
+                is_replaced
+            }
+            mut index => index.relocate(hash, key, old, new.location),
+        }
     }
 
     /// Removes `key` if its newest record is at `location`. Returns whether it was.

@@ -50,6 +50,23 @@ pub enum Effect<'a> {
     Remove,
 }
 
+#[cfg_attr(not(feature = "server"), doc(hidden))]
+impl Effect<'_> {
+    /// The bit in the second byte of a [block](ValueTag::BLOCK) whose last change has removed elements.
+    pub const AFTER_REMOVAL: u8 = 0x40;
+
+    /// Whether it removes a key or elements. A full disk still accepts such effects.
+    #[inline]
+    pub fn only_removes(self) -> bool {
+        match self {
+            Effect::Set { value: [_, flags, ..], tag: ValueTag::BLOCK, .. } => {
+                flags & Effect::AFTER_REMOVAL != 0
+            }
+            effect => effect == Effect::Remove,
+        }
+    }
+}
+
 /// An operation of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
@@ -92,7 +109,7 @@ impl Draft for Operation<'_> {
     }
 
     fn claim(&self) -> Claim {
-        if self.effect == Effect::Remove { Claim::Remove } else { Claim::Growth }
+        if self.effect.only_removes() { Claim::Remove } else { Claim::Growth }
     }
 
     fn encoded_length(&self) -> u64 {

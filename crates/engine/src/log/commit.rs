@@ -20,7 +20,7 @@ use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::KeyHash;
-use crate::ordered::Way;
+use crate::ordered::{Content, Target, Way};
 use crate::record::Kind;
 use crate::store::deadline::HeldValues;
 
@@ -36,6 +36,7 @@ pub struct Change {
     pub length: u64,
     pub sequence: Sequence,
     pub kind: Kind,
+    pub content: Content,
     /// The previous record of the key and its length. Valid only while the thread that looked it up
     /// stays pinned.
     pub old: Option<(Location, u64)>,
@@ -43,6 +44,12 @@ pub struct Change {
     pub way: Way,
     /// Whether the previous record was not looked up, because it is not in memory.
     pub is_blind: bool,
+}
+
+impl Change {
+    pub fn target(&self) -> Target {
+        Target { location: self.location, content: self.content }
+    }
 }
 
 /// A batch waiting for a sync.

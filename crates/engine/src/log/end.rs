@@ -47,8 +47,13 @@ impl LogEnd {
         self.compacted.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    /// Bytes appended since the store was opened. Locks the appender.
+    pub fn appended(&self) -> u64 {
+        self.lock().appended
+    }
+
     /// Bytes appended and compacted since the store was opened. Locks the appender.
     pub fn written(&self) -> u64 {
-        self.lock().appended + self.compacted.load(Ordering::Relaxed)
+        self.appended() + self.compacted.load(Ordering::Relaxed)
     }
 }

@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use super::checked_parts::CheckedParts;
 use super::record_cache::RecordCache;
 use crate::disk::return_free_memory;
 use crate::reclaim;
@@ -44,6 +45,7 @@ pub struct MemoryBudget {
     pub disk_reads: AtomicU64,
     /// Bytes that a direct read takes before it knows the length of its record.
     pub usual_length: AtomicU64,
+    pub(super) checked_parts: CheckedParts,
 }
 
 /// In bytes.
@@ -64,6 +66,7 @@ impl MemoryBudget {
             size: Mutex::default(),
             disk_reads: AtomicU64::new(0),
             usual_length: AtomicU64::new(0),
+            checked_parts: CheckedParts::default(),
         }
     }
 

@@ -73,7 +73,7 @@ impl Drop for Restored {
 }
 
 /// In `read`, a record of more than `bytes` fails with [`Error::LongRecord`](crate::Error::LongRecord).
-/// Any read checks all bytes of its record, even if the caller needs only the tag or the deadline.
+/// The first read checks all bytes of its record, even if the caller needs only its start.
 /// `read` must not write to a store.
 #[inline(always)]
 pub fn with_longest_record<T>(bytes: usize, read: impl FnOnce() -> T) -> T {

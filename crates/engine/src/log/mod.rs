@@ -25,6 +25,7 @@
 //! - A sealed segment is complete and synced, and never written again.
 
 pub mod append;
+mod checked_parts;
 pub mod commit;
 pub mod credit;
 pub mod end;

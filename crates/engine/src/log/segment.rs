@@ -7,10 +7,11 @@
 //! - `stale + tombstones ≤ end - HEADER_LENGTH`, up to what an unclean stop left uncounted.
 
 mod cached;
-mod checked_keys;
+
 mod corrupt;
 mod header;
 mod mapped;
+mod part;
 mod read;
 
 use std::path::PathBuf;
@@ -19,10 +20,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 pub(super) use self::cached::{Admission, PAGE};
-use self::checked_keys::CheckedKeys;
 use self::corrupt::CorruptRecords;
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
 pub use self::mapped::{GROUP, MappedRecords};
+pub use self::part::ValuePart;
 pub use self::read::Found;
 use crate::compression::Dictionary;
 use crate::disk::DiskFile;
@@ -52,7 +53,7 @@ pub struct Segment {
     pub kept_until: OnceLock<Duration>,
     pub sections: SectionIndex,
     pub corrupt: CorruptRecords,
-    checked_keys: CheckedKeys,
+
     /// Set before a compressed record can be read.
     pub dictionary: OnceLock<Arc<Dictionary>>,
     /// Whether a sample has shown that compression would save too little.
@@ -130,7 +131,7 @@ impl Segment {
             kept_until: OnceLock::new(),
             sections: SectionIndex::default(),
             corrupt: CorruptRecords::default(),
-            checked_keys: CheckedKeys::default(),
+
             dictionary: OnceLock::new(),
             is_incompressible: AtomicBool::new(false),
             file: Published::new(file),

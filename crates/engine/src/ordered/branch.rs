@@ -67,6 +67,10 @@ impl Branch {
         self.children.iter().map(|child| child.entries).sum()
     }
 
+    pub fn elements(&self) -> u64 {
+        self.children.iter().map(|child| child.elements).sum()
+    }
+
     /// Adds a child. `separator` is ignored if it is the first.
     pub fn push(&mut self, separator: &[u8], child: Child) {
         if !self.children.is_empty() {

@@ -4,7 +4,8 @@
 
 use std::cmp::Ordering;
 
-use super::sync::{AtomicU64, Ordering::Relaxed};
+use super::sync::AtomicU64;
+use super::sync::Ordering::Relaxed;
 
 /// Eight bytes of `key` from `at` on.
 #[inline]
@@ -17,6 +18,10 @@ pub fn word(key: &[u8], at: usize) -> u64 {
 
 #[inline]
 fn short_word(key: &[u8], at: usize) -> u64 {
+    if let Some(last) = key.last_chunk() {
+        let unwanted = (at + 8 - key.len()).min(8) as u32;
+        return u64::from_be_bytes(*last).unbounded_shl(8 * unwanted);
+    }
     let rest = key.get(at..).unwrap_or(&[]);
     let bytes = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
     if rest.is_empty() { 0 } else { bytes << (64 - 8 * rest.len()) }

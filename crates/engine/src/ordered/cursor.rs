@@ -156,24 +156,23 @@ impl<'a> Cursor<'a> {
         Some(leaf.location(self.at))
     }
 
-    /// As [`next`](Iterator::next), but `None` if the entry is behind `cut`.
-    pub fn next_before<R: Records>(
-        &mut self,
-        cut: Cut<'_>,
-        records: &R,
-    ) -> Result<Option<Location>, R::Error> {
-        let (Some(next), Some(leaf)) = (self.next(), self.leaf) else { return Ok(None) };
-        Ok((self.at <= leaf.count_before(cut, records)?).then_some(next))
+    #[cfg(feature = "server")]
+    #[inline]
+    pub fn next_with_head(&mut self) -> Option<(Location, super::Head)> {
+        Some((self.next()?, self.leaf?.head(self.at - 1)))
     }
 
-    /// As [`previous`](Cursor::previous), but `None` if the entry is before `cut`.
-    pub fn previous_behind<R: Records>(
-        &mut self,
-        cut: Cut<'_>,
-        records: &R,
-    ) -> Result<Option<Location>, R::Error> {
-        let (Some(previous), Some(leaf)) = (self.previous(), self.leaf) else { return Ok(None) };
-        Ok((self.at >= leaf.count_before(cut, records)?).then_some(previous))
+    #[cfg(feature = "server")]
+    #[inline]
+    pub fn previous_with_head(&mut self) -> Option<(Location, super::Head)> {
+        Some((self.previous()?, self.leaf?.head(self.at)))
+    }
+
+    /// Number of entries of the current leaf from the cursor to `cut`. Negative if `cut` comes first.
+    #[cfg(feature = "server")]
+    pub fn distance_to<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<isize, R::Error> {
+        let before = self.leaf.map_or(Ok(0), |leaf| leaf.count_before(cut, records))?;
+        Ok(before as isize - self.at as isize)
     }
 }
 

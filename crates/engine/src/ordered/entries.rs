@@ -12,11 +12,14 @@
 
 use super::Records;
 use super::bytes::{self, common, word};
-use super::header::{Header, Version};
+use super::head::{Content, HEAD_WORDS, Head, Target};
+use super::header::{Header, Version, WITH_HEADS};
 use super::leaf::{
-    CAPACITY, LONGEST_PREFIX, Leaf, TAG_BYTES, entries_start, location_of, tag, tag_of,
+    CAPACITY, CAPACITY_WITH_HEADS, LONGEST_PREFIX, Leaf, TAG_BYTES, entries_start, location_of,
+    tag, tag_of,
 };
-use super::sync::{AtomicU64, Ordering::Relaxed};
+use super::sync::AtomicU64;
+use super::sync::Ordering::Relaxed;
 use crate::ids::Location;
 
 /// So many entries with the same tag get a leaf of their own, whose prefix can be longer.
@@ -26,20 +29,23 @@ pub const MANY_TIES: usize = 16;
 pub struct Entries {
     pub prefix: Vec<u8>,
     pub words: Vec<u64>,
+    /// Empty, or one for each entry.
+    pub heads: Vec<Head>,
 }
 
 impl Entries {
     pub fn of(leaf: Leaf<'_>) -> Entries {
         let mut words = Vec::with_capacity(CAPACITY + 1);
         words.extend(leaf.entries());
-        Entries { prefix: leaf.prefix().collect(), words }
+        Entries { prefix: leaf.prefix().collect(), words, heads: leaf.heads().collect() }
     }
 
     /// A single entry, of which as much as possible is known.
-    pub fn single(key: &[u8], location: Location) -> Entries {
+    pub fn single(key: &[u8], target: Target) -> Entries {
         let prefix = key[..key.len().min(LONGEST_PREFIX)].to_vec();
-        let entry = tag(key, prefix.len()) | location.bits();
-        Entries { prefix, words: vec![entry] }
+        let mut single = Entries { prefix, ..Entries::default() };
+        single.insert(0, key, target);
+        single
     }
 
     pub fn len(&self) -> usize {
@@ -47,8 +53,35 @@ impl Entries {
     }
 
     /// Inserts a key that has the prefix.
-    pub fn insert(&mut self, at: usize, key: &[u8], location: Location) {
+    pub fn insert(&mut self, at: usize, key: &[u8], Target { location, content }: Target) {
+        if content != Content::Plain || !self.heads.is_empty() {
+            self.heads.resize(self.len(), Head::UNKNOWN);
+            self.heads.insert(at, Head::new(key, content));
+        }
         self.words.insert(at, tag(key, self.prefix.len()) | location.bits());
+    }
+
+    pub fn remove(&mut self, places: std::ops::Range<usize>) {
+        if !self.heads.is_empty() {
+            self.heads.drain(places.clone());
+        }
+        self.words.drain(places);
+    }
+
+    /// Number of entries above which the leaf is split.
+    pub fn capacity(&self) -> usize {
+        if self.heads.is_empty() { CAPACITY } else { CAPACITY_WITH_HEADS }
+    }
+
+    /// Number of elements in all records.
+    pub fn elements(&self) -> u64 {
+        self.heads.iter().map(|head| head.elements()).sum::<u64>().max(self.len() as u64)
+    }
+
+    /// Whether only the records of two entries can distinguish them.
+    fn is_tie(&self, one: usize, other: usize) -> bool {
+        tag_of(self.words[one]) == tag_of(self.words[other])
+            && self.heads.get(one).is_none_or(|head| head.compare(self.heads[other]).is_none())
     }
 
     /// The known bytes of a key: prefix and tag. Zeros at the end may be padding.
@@ -73,14 +106,14 @@ impl Entries {
         self.prefix.truncate(length);
     }
 
-    /// Number of entries with the same tag as the one before.
+    /// Number of entries that tie with the one before.
     fn ties(&self) -> usize {
-        self.words.windows(2).filter(|pair| tag_of(pair[0]) == tag_of(pair[1])).count()
+        (1..self.len()).filter(|at| self.is_tie(at - 1, *at)).count()
     }
 
     /// Whether so many entries have the same tag that a search reads several records.
     pub fn has_many_ties(&self) -> bool {
-        self.words.windows(MANY_TIES).any(|run| tag_of(run[0]) == tag_of(run[MANY_TIES - 1]))
+        (MANY_TIES..=self.len()).any(|end| self.is_tie(end - MANY_TIES, end - 1))
     }
 
     /// Whether the prefix should be longer. Asked before keys tie, while there are fewer of them to
@@ -88,7 +121,7 @@ impl Entries {
     fn is_coarse(&self) -> bool {
         let (first, last) = (self.words[0], self.words[self.len() - 1]);
         let span = (tag_of(last) - tag_of(first)) >> Location::BITS;
-        span < 64 * self.len() as u64 || self.ties() * 8 >= self.len()
+        (self.heads.is_empty() && span < 64 * self.len() as u64) || self.ties() * 8 >= self.len()
     }
 
     /// Extends the prefix to all that the keys share, if that distinguishes more of them. If a
@@ -134,8 +167,17 @@ impl Entries {
             // The last of these bytes is greater than the one before it, so it is no padding.
             return Ok(self.known(at).take(length).collect());
         }
+        if let Some(separator) = self.separator_of_heads(at) {
+            return Ok(separator);
+        }
         let before = records.with_key(location_of(self.words[at - 1]), <[u8]>::to_vec)?;
         records.with_key(location_of(self.words[at]), |key| key[..=common(&before, key)].to_vec())
+    }
+
+    fn separator_of_heads(&self, at: usize) -> Option<Vec<u8>> {
+        let (before, head) = (*self.heads.get(at - 1)?, self.heads[at]);
+        before.compare(head)?;
+        head.with_start(|key| key.get(..=before.with_start(|it| common(it, key))).map(Vec::from))
     }
 
     /// Where to split. Near the middle, and where few bytes separate the halves, as between two
@@ -162,16 +204,17 @@ impl Entries {
         readable.min_by_key(|at| at.abs_diff(middle)).ok_or(error)
     }
 
-    /// The entries from the first to the last with the tag of entry `at`.
+    /// The entries around entry `at` that tie with it.
     pub fn group(&self, at: usize) -> std::ops::Range<usize> {
-        let tag = tag_of(self.words[at]);
-        let from = self.words.partition_point(|entry| tag_of(*entry) < tag);
-        from..self.words.partition_point(|entry| tag_of(*entry) <= tag)
+        let is_tie = |other: &usize| self.is_tie(at, *other);
+        let before = (0..at).rev().take_while(is_tie).count();
+        at - before..at + 1 + (at + 1..self.len()).take_while(is_tie).count()
     }
 
     /// Splits off the entries from `at` on.
     pub fn split_off(&mut self, at: usize) -> Entries {
-        Entries { prefix: self.prefix.clone(), words: self.words.split_off(at) }
+        let heads = self.heads.split_off(at.min(self.heads.len()));
+        Entries { prefix: self.prefix.clone(), words: self.words.split_off(at), heads }
     }
 
     /// Adds the entries of the next leaf. The prefix becomes what both share.
@@ -179,11 +222,17 @@ impl Entries {
         let shared = common(&self.prefix, &next.prefix);
         self.shorten(shared);
         next.shorten(shared);
+        if !self.heads.is_empty() || !next.heads.is_empty() {
+            self.heads.resize(self.len(), Head::UNKNOWN);
+            next.heads.resize(next.len(), Head::UNKNOWN);
+            self.heads.append(&mut next.heads);
+        }
         self.words.append(&mut next.words);
     }
 
     pub fn header(&self, version: Version) -> Header {
-        Header { version, prefix: self.prefix.len() as u8, count: self.words.len() as u8 }
+        let flag = if self.heads.is_empty() { 0 } else { WITH_HEADS };
+        Header { version, prefix: self.prefix.len() as u8, count: self.len() as u8 | flag }
     }
 
     pub fn store(&self, version: Version, block: &[AtomicU64]) {
@@ -193,5 +242,7 @@ impl Entries {
         for (to, entry) in block[entries_start(header)..].iter().zip(&self.words) {
             to.store(*entry, Relaxed);
         }
+        let heads = block[entries_start(header) + self.len()..].chunks_exact(HEAD_WORDS);
+        self.heads.iter().zip(heads).for_each(|(head, to)| head.store(to));
     }
 }

@@ -6,13 +6,19 @@
 //! │ version: 48                          │ prefix: 8   │ count: 8    │
 //! └──────────────────────────────────────┴─────────────┴─────────────┘
 //! ```
+//!
+//! In a leaf, the highest bit of `count` is [`WITH_HEADS`].
 
-use super::sync::{AtomicU64, Ordering::Relaxed};
+use super::sync::AtomicU64;
+use super::sync::Ordering::Relaxed;
 
 /// The number of a batch since the tree was created. 48 bits last for eight years at a million
 /// batches a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u64);
+
+/// The bit in the count of a leaf whose entries have [heads](super::head).
+pub const WITH_HEADS: u8 = 0x80;
 
 /// What is known of a block without reading more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

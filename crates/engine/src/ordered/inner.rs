@@ -1,9 +1,9 @@
 //! An inner node: its children, and how many entries are below each.
 //!
 //! ```text
-//!  ┌────────┬─────────┬─────────┬─────┐    child: 63     32 31    0   63  32 31        0
-//!  │ header │ child 0 │ child 1 │  …  │           │ entries │ block │ │ size │ separators │
-//!  └────────┴─────────┴─────────┴─────┘           └ of a leaf ──────┘ └ of an inner node ┘
+//!  node                  header │ child 0 │ child 1 │ …
+//!  a leaf as a child     entries u16, elements u16, block u32
+//!  an inner node         entries u32, block u32 │ size u32, separators u32 │ elements u64
 //! ```
 //!
 //! What a search needs of a node stands in its parent. So all of the node is loaded into the CPU
@@ -13,7 +13,8 @@ use super::branch::Branch;
 use super::header::{Header, Version};
 use super::memory::{Block, Memory, copy, prefetch, touch, units};
 use super::separators::Separators;
-use super::sync::{AtomicU64, Ordering::Relaxed};
+use super::sync::AtomicU64;
+use super::sync::Ordering::Relaxed;
 
 /// Maximum number of children.
 pub const FANOUT: usize = if cfg!(loom) { 3 } else { 64 };
@@ -26,6 +27,8 @@ pub struct Child {
     pub block: Block,
     /// Number of entries in it.
     pub entries: u32,
+    /// Number of elements in their records, see [`head`](super::head).
+    pub elements: u64,
     /// Number of children. 0 for a leaf.
     pub size: u32,
     /// The separators between the children. Unused for a leaf.
@@ -33,33 +36,39 @@ pub struct Child {
 }
 
 impl Child {
-    pub fn leaf(block: Block, entries: usize) -> Child {
-        Child { block, entries: entries as u32, size: 0, separators: Block::from_bits(0) }
+    pub fn leaf(block: Block, entries: usize, elements: u64) -> Child {
+        Child { block, entries: entries as u32, elements, size: 0, separators: Block::from_bits(0) }
     }
 
-    /// Loads a child from one word if it is a leaf, and from two otherwise.
+    /// Loads a child from one word if it is a leaf, and from three otherwise.
     #[inline]
     pub fn load(words: &[AtomicU64]) -> Child {
         let halves = |word: u64| (Block::from_bits(word as u32), (word >> 32) as u32);
         let (block, entries) = halves(words[0].load(Relaxed));
-        let (separators, size) = halves(words.get(1).map_or(0, |word| word.load(Relaxed)));
-        Child { block, entries, size, separators }
+        let [_, second, third] = words else {
+            return Child::leaf(block, entries as usize >> 16, u64::from(entries as u16));
+        };
+        let (separators, size) = halves(second.load(Relaxed));
+        Child { block, entries, elements: third.load(Relaxed), size, separators }
     }
 
     #[inline]
     pub fn store(self, words: &[AtomicU64]) {
         let word = |block: Block, number: u32| u64::from(number) << 32 | u64::from(block.bits());
-        words[0].store(word(self.block, self.entries), Relaxed);
-        if let Some(second) = words.get(1) {
-            second.store(word(self.separators, self.size), Relaxed);
-        }
+        let [first, second, third] = words else {
+            return words[0]
+                .store(word(self.block, self.entries << 16 | self.elements as u32), Relaxed);
+        };
+        first.store(word(self.block, self.entries), Relaxed);
+        second.store(word(self.separators, self.size), Relaxed);
+        third.store(self.elements, Relaxed);
     }
 }
 
 /// Words of each child in a node of this height. The children of height 1 are leaves.
 #[inline]
 fn words_of_child(height: u8) -> usize {
-    if height == 1 { 1 } else { 2 }
+    if height == 1 { 1 } else { 3 }
 }
 
 #[derive(Clone, Copy)]
@@ -95,7 +104,11 @@ impl<'a> Inner<'a> {
     /// The number of entries below each child.
     #[inline]
     pub fn counts(&self) -> impl Iterator<Item = u32> + use<'a> {
-        self.children.iter().step_by(self.width).map(|word| (word.load(Relaxed) >> 32) as u32)
+        let shift = if self.width == 1 { 48 } else { 32 };
+        self.children
+            .iter()
+            .step_by(self.width)
+            .map(move |word| (word.load(Relaxed) >> shift) as u32)
     }
 
     /// Loads the node into the CPU cache if its children are leaves. Higher nodes are so few that

@@ -4,8 +4,9 @@ use super::Records;
 use super::branch::Branch;
 use super::bytes::common;
 use super::entries::{Entries, MANY_TIES};
+use super::head::Target;
 use super::inner::Child;
-use super::leaf::{CAPACITY, Leaf, Place, location_of, tag};
+use super::leaf::{Leaf, Place};
 use super::writer::Writer;
 use crate::ids::Location;
 
@@ -17,30 +18,28 @@ impl Writer {
     pub fn insert<R: Records>(
         &mut self,
         key: &[u8],
-        location: Location,
+        target: Target,
         records: &R,
     ) -> Result<Option<Location>, R::Error> {
         let Some(old) = self.descend(key) else {
-            self.root.top = Some(self.store_leaf(&Entries::single(key, location)));
+            self.root.top = Some(self.store_leaf(&Entries::single(key, target)));
             return Ok(None);
         };
         let leaf = Leaf::load(self.arena.memory(), old);
         match leaf.locate(key, records)? {
             Place::Entry(at) => {
-                let entry = leaf.entry(at);
-                let new = entry ^ location_of(entry).bits() ^ location.bits();
-                let changed = self.splice(old, at, 1, Some(new));
+                let before = leaf.location(at);
+                let changed = self.splice(old, at, 1, Some((key, target)));
                 self.lift(changed);
-                Ok(Some(location_of(entry)))
+                Ok(Some(before))
             }
-            Place::Gap { at, ties } if leaf.len() < CAPACITY && !is_crowded(ties) => {
-                let new = tag(key, leaf.prefix_length()) | location.bits();
-                let changed = self.splice(old, at, 0, Some(new));
+            Place::Gap { at, ties } if !leaf.is_full() && !is_crowded(ties) => {
+                let changed = self.splice(old, at, 0, Some((key, target)));
                 self.lift(changed);
                 Ok(None)
             }
             place => {
-                let new = self.rebuild(old, place, (key, location), records)?;
+                let new = self.rebuild(old, place, (key, target), records)?;
                 self.spread(new);
                 Ok(None)
             }
@@ -49,11 +48,9 @@ impl Writer {
 
     /// Changes the location of `key` from `old` to `new`. Returns false if its record is not at
     /// `old`. Reads no record.
-    pub fn replace_record(&mut self, key: &[u8], old: Location, new: Location) -> bool {
+    pub fn replace_record(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some((child, at)) = self.descend_to_record(key, old) else { return false };
-        let leaf = Leaf::load(self.arena.memory(), child);
-        let entry = tag(key, leaf.prefix_length()) | new.bits();
-        let changed = self.splice(child, at, 1, Some(entry));
+        let changed = self.splice(child, at, 1, Some((key, new)));
         self.lift(changed);
         true
     }
@@ -64,7 +61,7 @@ impl Writer {
         &mut self,
         old: Child,
         place: Place,
-        (key, location): (&[u8], Location),
+        (key, target): (&[u8], Target),
         records: &R,
     ) -> Result<Branch, R::Error> {
         let mut all = Entries::of(Leaf::load(self.arena.memory(), old));
@@ -72,16 +69,16 @@ impl Writer {
             Place::Gap { at, ties } => (at, ties),
             Place::Entry(_) => unreachable!("an existing key needs no room"),
             Place::Before | Place::After => {
-                return Ok(self.add_outside(old, all, place, (key, location)));
+                return Ok(self.add_outside(old, all, place, (key, target)));
             }
         };
-        all.insert(at, key, location);
+        all.insert(at, key, target);
         if !is_crowded(ties)
             && (at == 0 || at == all.len() - 1)
             && let Ok(separator) = all.separator(at.max(1), records)
         {
             // Keys that come in order fill the leaves.
-            let new = self.store_leaf(&Entries::single(key, location));
+            let new = self.store_leaf(&Entries::single(key, target));
             return Ok(pair(place_children(at == 0, new, old), &separator));
         }
         let mut cuts: Vec<usize> = Vec::new();
@@ -89,7 +86,7 @@ impl Writer {
             let group = all.group(at);
             cuts.extend([group.start, group.end].iter().filter(|cut| (1..all.len()).contains(cut)));
         }
-        if cuts.is_empty() && all.len() > CAPACITY {
+        if cuts.is_empty() && all.len() > all.capacity() {
             cuts.push(all.readable_middle(records)?);
         }
         self.divide(old, all, &cuts, records)
@@ -127,15 +124,15 @@ impl Writer {
         old: Child,
         all: Entries,
         place: Place,
-        (key, location): (&[u8], Location),
+        (key, target): (&[u8], Target),
     ) -> Branch {
         let (is_first, shared) = (place == Place::Before, common(&all.prefix, key));
         let mut separator = all.prefix[..=shared].to_vec();
         let mut shorter = all;
         shorter.shorten(shared);
-        if shorter.len() < CAPACITY && !shorter.has_many_ties() {
+        if shorter.len() < shorter.capacity() && !shorter.has_many_ties() {
             let at = if is_first { 0 } else { shorter.len() };
-            shorter.insert(at, key, location);
+            shorter.insert(at, key, target);
             self.discard_leaf(old);
             return Branch::of(self.store_leaf(&shorter));
         }
@@ -143,7 +140,7 @@ impl Writer {
             // All keys of the old leaf have this byte, and the new key has a greater one.
             separator[shared] += 1;
         }
-        let new = self.store_leaf(&Entries::single(key, location));
+        let new = self.store_leaf(&Entries::single(key, target));
         pair(place_children(is_first, new, old), &separator)
     }
 }

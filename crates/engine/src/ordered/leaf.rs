@@ -8,6 +8,7 @@
 //!
 //! All keys of the leaf start with its prefix. The tag has the next three bytes of the key, padded
 //! with zeros. A search looks into the log only for entries with the tag of the wanted key.
+//! In some leaves, a [head](super::head) for each entry follows the entries.
 //!
 //! # Invariants
 //! * Only the tags and locations of a published leaf change, by compaction: one store to a word.
@@ -20,17 +21,18 @@ use std::ops::Range;
 use super::Records;
 use super::bytes::{compare_prefix, load, word, words};
 use super::cursor::Cut;
-use super::header::Header;
+use super::head::{Content, HEAD_WORDS, Head};
+use super::header::{Header, WITH_HEADS};
 use super::inner::Child;
 use super::memory::{Memory, count_less, prefetch, touch, units};
-use super::sync::{
-    AtomicU64,
-    Ordering::{Acquire, Relaxed, Release},
-};
+use super::sync::AtomicU64;
+use super::sync::Ordering::{Acquire, Relaxed, Release};
 use crate::ids::Location;
 
 /// Maximum number of entries.
 pub const CAPACITY: usize = if cfg!(loom) { 4 } else { 64 };
+/// A leaf with heads is split earlier, as each change copies four times as much for an entry.
+pub const CAPACITY_WITH_HEADS: usize = CAPACITY / 2;
 /// Longest prefix that is stored. If keys share more, their tags are equal.
 pub const LONGEST_PREFIX: usize = u8::MAX as usize;
 /// Words of the prefix of most leaves.
@@ -73,6 +75,8 @@ pub struct Leaf<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
     entries: &'a [AtomicU64],
+    /// Empty, or one for each entry.
+    heads: &'a [[AtomicU64; HEAD_WORDS]],
 }
 
 impl<'a> Leaf<'a> {
@@ -80,9 +84,12 @@ impl<'a> Leaf<'a> {
     pub fn load(memory: Memory<'a>, leaf: Child) -> Leaf<'a> {
         let (block, count) = (memory.words(leaf.block), leaf.entries as usize);
         touch(&block[..1 + count]);
-        let prefix_length = Header::load(block).prefix.into();
+        let header = Header::load(block);
+        let prefix_length = header.prefix.into();
         let (prefix, entries) = block[1..].split_at(words(prefix_length));
-        Leaf { prefix_length, prefix, entries: &entries[..count] }
+        let (entries, rest) = entries.split_at(count);
+        let heads = if has_heads(header) { &rest.as_chunks().0[..count] } else { &[] };
+        Leaf { prefix_length, prefix, entries, heads }
     }
 
     /// Starts to load a leaf into the CPU cache.
@@ -127,6 +134,25 @@ impl<'a> Leaf<'a> {
         self.entries.iter().map(|entry| entry.load(Acquire))
     }
 
+    #[inline]
+    pub fn has_heads(&self) -> bool {
+        !self.heads.is_empty()
+    }
+
+    #[inline]
+    pub fn head(&self, at: usize) -> Head {
+        self.heads.get(at).map_or(Head::UNKNOWN, Head::load)
+    }
+
+    pub fn heads(&self) -> impl Iterator<Item = Head> + use<'a> {
+        self.heads.iter().map(Head::load)
+    }
+
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.len() >= if self.has_heads() { CAPACITY_WITH_HEADS } else { CAPACITY }
+    }
+
     /// Finds `key`.
     ///
     /// # Errors
@@ -138,11 +164,13 @@ impl<'a> Leaf<'a> {
             Ordering::Greater => return Ok(Place::After),
             Ordering::Equal => {}
         }
-        let (first, ties) = self.with_tag(tag(key, self.prefix_length));
+        let (first, ties) = self.ties_with(key);
         let (mut from, mut to) = (first, first + ties);
         while from < to {
             let middle = from + (to - from) / 2;
-            match records.compare(self.location(middle), key) {
+            let head = self.heads.get(middle).map(Head::load);
+            let known = head.and_then(|head| head.compare(Head::new(key, Content::Plain)));
+            match known.map_or_else(|| records.compare(self.location(middle), key), Ok) {
                 Ok(Ordering::Less) => from = middle + 1,
                 Ok(Ordering::Greater) => to = middle,
                 Ok(Ordering::Equal) => return Ok(Place::Entry(middle)),
@@ -191,8 +219,34 @@ impl<'a> Leaf<'a> {
         if compare_prefix(key, self.prefix, self.prefix_length).is_ne() {
             return 0..0;
         }
-        let (first, ties) = self.with_tag(tag(key, self.prefix_length));
+        let (first, ties) = self.ties_with(key);
         first..first + ties
+    }
+
+    /// The first entry that neither tag nor head distinguishes from `key`, and the number of those.
+    #[inline]
+    fn ties_with(&self, key: &[u8]) -> (usize, usize) {
+        let tag = tag(key, self.prefix_length);
+        if !self.has_heads() {
+            return self.with_tag(tag);
+        }
+        // Many entries may have this tag.
+        let first = count_less(self.entries, tag);
+        let ties = tag
+            .checked_add(1 << Location::BITS)
+            .map_or(self.len() - first, |next| count_less(&self.entries[first..], next));
+        let wanted = Head::new(key, Content::Plain);
+        let (mut from, mut to) = (first, first + ties);
+        while from < to {
+            let middle = from.midpoint(to);
+            match self.head(middle).compare_start(wanted) {
+                Some(Ordering::Less) => from = middle + 1,
+                Some(_) => to = middle,
+                None => break,
+            }
+        }
+        let is_tie = |at: &usize| self.head(*at).compare_start(wanted) != Some(Ordering::Greater);
+        (from, (from..first + ties).take_while(is_tie).count())
     }
 
     /// The first entry with `tag`, and the number of entries with it.
@@ -226,7 +280,13 @@ impl<'a> Leaf<'a> {
 /// Units of a leaf with this header.
 #[inline]
 pub fn leaf_units(header: Header) -> u32 {
-    units(entries_start(header) + usize::from(header.count))
+    let width = if has_heads(header) { 1 + HEAD_WORDS } else { 1 };
+    units(entries_start(header) + width * usize::from(header.count & !WITH_HEADS))
+}
+
+#[inline]
+pub fn has_heads(header: Header) -> bool {
+    header.count & WITH_HEADS != 0
 }
 
 /// The word of the first entry.

@@ -6,6 +6,7 @@
 use super::branch::{Branch, Keys};
 use super::bytes::common;
 use super::entries::Entries;
+use super::head::Head;
 use super::inner::{Child, FANOUT};
 use super::leaf::{CAPACITY, LONGEST_PREFIX, location_of, tag, tag_of};
 use super::view::View;
@@ -20,6 +21,8 @@ pub struct StoredLeaf {
     pub prefix: Vec<u8>,
     /// 24 bits of the key after the prefix, and 40 bits of location.
     pub entries: Vec<u64>,
+    /// Empty, or one for each entry.
+    pub heads: Vec<Head>,
 }
 
 impl StoredLeaf {
@@ -54,11 +57,11 @@ impl Iterator for Leaves<'_> {
     fn next(&mut self) -> Option<StoredLeaf> {
         let cursor = self.0.as_mut()?;
         let (separator, leaf) = (cursor.separator(), cursor.leaf()?);
-        let Entries { prefix, words: entries } = Entries::of(leaf);
+        let Entries { prefix, words: entries, heads } = Entries::of(leaf);
         if !cursor.turn(1) {
             self.0 = None;
         }
-        Some(StoredLeaf { separator, prefix, entries })
+        Some(StoredLeaf { separator, prefix, entries, heads })
     }
 }
 
@@ -106,9 +109,9 @@ impl Loader<'_> {
 
     /// Adds a leaf of another tree, after all others.
     pub fn push_leaf(&mut self, leaf: StoredLeaf) {
-        let StoredLeaf { separator, prefix, entries: words } = leaf;
+        let StoredLeaf { separator, prefix, entries: words, heads } = leaf;
         let Some(batch) = &mut self.batch else { return };
-        let child = batch.writer.store_leaf(&Entries { prefix, words });
+        let child = batch.writer.store_leaf(&Entries { prefix, words, heads });
         self.push_child(0, &separator, child);
     }
 
@@ -143,7 +146,12 @@ impl Loader<'_> {
         let entries = keys.iter().zip(locations);
         let entries = entries.map(|(key, location)| tag(key, shared) | location.bits()).collect();
         self.last = keys.get(last).to_vec();
-        self.push_leaf(StoredLeaf { separator, prefix: first[..shared].to_vec(), entries });
+        self.push_leaf(StoredLeaf {
+            separator,
+            prefix: first[..shared].to_vec(),
+            entries,
+            heads: Vec::new(),
+        });
     }
 
     /// Adds a node to the last node of the level above. `height` is that of the node.

@@ -16,6 +16,7 @@
 //! | [`pages`], [`memory`] | memory for nodes, without pointers |
 //! | [`header`], [`bytes`] | the first word of a node; keys as words |
 //! | [`leaf`], [`entries`] | entries, their prefix and tags; a leaf being rebuilt |
+//! | [`head`], `elements` | more of the keys of collections; ranks of the elements in blocks |
 //! | [`inner`], [`separators`], [`branch`] | children and what divides them; a node being rebuilt |
 //! | [`view`], [`cursor`] | reads of one version |
 //! | [`writer`], [`insert`], [`remove`] | building the next version |
@@ -38,9 +39,12 @@
 mod branch;
 mod bytes;
 mod cursor;
+#[cfg(feature = "server")]
+mod elements;
 mod entries;
 mod garbage;
 mod gather;
+mod head;
 mod header;
 mod inner;
 mod insert;
@@ -68,7 +72,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub use self::cursor::{Cursor, Cut};
 use self::garbage::Snapshots;
-pub use self::header::Version;
+pub use self::head::{Content, HEAD_WORDS, Head, Target};
+pub use self::header::{Version, WITH_HEADS};
 pub use self::load::StoredLeaf;
 use self::memory::{Block, Directory, Memory, Use};
 use self::room::Room;
@@ -257,10 +262,10 @@ impl Batch<'_> {
     pub fn insert<R: Records>(
         &mut self,
         key: &[u8],
-        location: Location,
+        target: impl Into<Target>,
         records: &R,
     ) -> Result<Option<Location>, R::Error> {
-        self.writer.insert(key, location, records)
+        self.writer.insert(key, target.into(), records)
     }
 
     /// Removes `key`. Returns the location of its record.
@@ -274,8 +279,21 @@ impl Batch<'_> {
 
     /// Changes the location of `key` from `old` to `new`. Returns false if its record is not at
     /// `old`. Reads no record.
-    pub fn replace_record(&mut self, key: &[u8], old: Location, new: Location) -> bool {
-        self.writer.replace_record(key, old, new)
+    pub fn replace_record(&mut self, key: &[u8], old: Location, new: impl Into<Target>) -> bool {
+        self.writer.replace_record(key, old, new.into())
+    }
+
+    /// As [`replace_record`](Batch::replace_record), for a tree without readers. Copies no nodes if only
+    /// the location changes.
+    pub fn overwrite(&mut self, key: &[u8], old: Location, new: Target) -> bool {
+        let Some(leaf) = self.view().leaf_of(key) else { return false };
+        let Some(at) = leaf.find(key, old) else { return false };
+        let needs_head = leaf.has_heads() || new.content != Content::Plain;
+        if needs_head && leaf.head(at) != Head::new(key, new.content) {
+            return self.replace_record(key, old, new);
+        }
+        leaf.move_to(at, new.location);
+        true
     }
 
     /// Removes `key` if its record is at `location`. Returns whether it was. Reads no record.

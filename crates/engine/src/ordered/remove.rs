@@ -57,12 +57,18 @@ impl Writer {
     /// Removes an entry of the leaf at the end of the path.
     fn remove_at(&mut self, leaf: Child, at: usize) {
         let left = leaf.entries as usize - 1;
-        if left.is_multiple_of(MERGE_INTERVAL) && (left == 0 || self.can_merge(left, 0)) {
+        if left.is_multiple_of(MERGE_INTERVAL) && (left == 0 || self.can_merge_leaf(leaf, left)) {
             self.shrink(leaf, at);
         } else {
             let changed = self.splice(leaf, at, 1, None);
             self.lift(changed);
         }
+    }
+
+    /// `left` is the number of entries that remain in the leaf.
+    fn can_merge_leaf(&self, leaf: Child, left: usize) -> bool {
+        let has_heads = Leaf::load(self.arena.memory(), leaf).has_heads();
+        (!has_heads || left < FEW_ENTRIES / 2) && self.can_merge(left, 0)
     }
 
     /// Whether the node at the end of the path can be merged with a neighbor: it is small, and the
@@ -82,7 +88,7 @@ impl Writer {
     /// further nodes above as long as they become empty or can be merged.
     fn shrink(&mut self, leaf: Child, at: usize) {
         let mut entries = self.take_leaf(leaf);
-        entries.words.remove(at);
+        entries.remove(at..at + 1);
         let mut changed = (entries.len() > 0).then(|| self.store_leaf(&entries));
         let mut height = 0;
         while let Some(Step { node, at }) = self.path.pop() {
@@ -126,7 +132,7 @@ impl Writer {
         }
         let Some(below) = height.checked_sub(1) else {
             let mut entries = self.take_leaf(child);
-            entries.words.drain(ranks.start as usize..ranks.end as usize);
+            entries.remove(ranks.start as usize..ranks.end as usize);
             return Some(self.store_leaf(&entries));
         };
         let mut all = self.take_branch(child, height);
@@ -178,7 +184,7 @@ impl Writer {
             let mut merged = Entries::of(Leaf::load(self.arena.memory(), left));
             merged.append(Entries::of(Leaf::load(self.arena.memory(), right)));
             // Searches would read records, which they did not before.
-            if merged.has_many_ties() {
+            if merged.has_many_ties() || merged.len() > merged.capacity() * 3 / 4 {
                 return false;
             }
             self.discard_leaf(left);

@@ -1,6 +1,8 @@
 //! The tree as its users see it: here the log and the keys; below against a `BTreeMap`, with
 //! snapshots and threads, and weighed.
 
+#[cfg(feature = "server")]
+mod elements;
 mod gather;
 mod memory;
 mod model;
@@ -109,6 +111,7 @@ fn check_tree(
     let Some(below) = height.checked_sub(1) else {
         let leaf = Leaf::load(view.memory, child);
         assert_eq!(leaf.len() as u32, child.entries);
+        assert_eq!((0..leaf.len()).map(|at| leaf.head(at).elements()).sum::<u64>(), child.elements);
         *used += u64::from(leaf_units(header::Header::load(view.memory.words(child.block))));
         for at in 0..leaf.len() {
             let key = log.with_key(leaf.location(at), <[u8]>::to_vec).expect("it can be read");
@@ -123,6 +126,7 @@ fn check_tree(
     assert_eq!(separators.len() + 1, count);
     *used += u64::from(inner_units(count, height) + inner.separators().units());
     assert_eq!(inner.children().map(|child| child.entries).sum::<u32>(), child.entries);
+    assert_eq!(inner.children().map(|child| child.elements).sum::<u64>(), child.elements);
     for (at, child) in inner.children().enumerate() {
         let from = if at == 0 { from } else { separators.get(at - 1) };
         let to = if at + 1 == count { to } else { separators.get(at) };

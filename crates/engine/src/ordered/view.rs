@@ -34,13 +34,13 @@ impl Root {
     pub fn load(memory: Memory<'_>, block: Block) -> Root {
         let words = memory.words(block);
         let Header { version, prefix: height, count } = Header::load(words);
-        Root { version, top: (count > 0).then(|| Child::load(&words[1..3])), height }
+        Root { version, top: (count > 0).then(|| Child::load(&words[1..4])), height }
     }
 
     pub fn store(self, block: &[AtomicU64]) {
         let Root { version, top, height } = self;
         Header { version, prefix: height, count: top.is_some().into() }.store(block);
-        top.iter().for_each(|top| top.store(&block[1..3]));
+        top.iter().for_each(|top| top.store(&block[1..4]));
     }
 }
 
@@ -53,6 +53,12 @@ pub struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// The record that probably has the key, or a block with it.
+    #[cfg(feature = "server")]
+    pub fn floor(&self) -> Option<Location> {
+        self.candidates.end.checked_sub(1).map(|at| self.leaf.location(at))
+    }
+
     /// As [`View::candidates`].
     #[inline]
     pub fn candidates(&self) -> impl Iterator<Item = Location> {

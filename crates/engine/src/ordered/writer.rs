@@ -7,13 +7,16 @@
 //!                         └────────────┘
 //! ```
 
+use std::ops::Range;
+
 use super::branch::Branch;
 use super::entries::Entries;
 use super::garbage::Garbage;
 use super::gather::Gathering;
-use super::header::{Header, Version};
+use super::head::{Content, HEAD_WORDS, Head, Target};
+use super::header::{Header, Version, WITH_HEADS};
 use super::inner::{self, Child, FANOUT, Inner, inner_units};
-use super::leaf::{Leaf, entries_start, leaf_units};
+use super::leaf::{Leaf, entries_start, has_heads, leaf_units, tag};
 use super::memory::{Arena, Block, Use, copy};
 use super::separators::Encoded;
 use super::sync::Ordering::Relaxed;
@@ -133,7 +136,7 @@ impl Writer {
         let version = self.version();
         let block = self.arena.take(Use::Leaves, leaf_units(entries.header(version)));
         entries.store(version, self.arena.memory().words(block));
-        Child::leaf(block, entries.len())
+        Child::leaf(block, entries.len(), entries.elements())
     }
 
     /// Copies a leaf and discards it.
@@ -147,11 +150,27 @@ impl Writer {
         self.discard(leaf.block, leaf_units(self.header(leaf.block)));
     }
 
-    /// Replaces `removed` entries at `at` by `entry`. Returns the changed leaf.
+    /// Replaces `removed` entries at `at`, one or none, by that of a key. Returns the changed leaf.
     #[inline]
-    pub fn splice(&mut self, leaf: Child, at: usize, removed: usize, entry: Option<u64>) -> Child {
+    pub fn splice(
+        &mut self,
+        leaf: Child,
+        at: usize,
+        removed: usize,
+        new: Option<(&[u8], Target)>,
+    ) -> Child {
         let Child { block, .. } = leaf;
         let (old, version) = (self.header(block), self.version());
+        if has_heads(old) {
+            return self.splice_with_heads(leaf, at..at + removed, new);
+        }
+        if let Some((key, target)) = new.filter(|(_, target)| target.content != Content::Plain) {
+            let mut entries = self.take_leaf(leaf);
+            entries.remove(at..at + removed);
+            entries.insert(at, key, target);
+            return self.store_leaf(&entries);
+        }
+        let entry = new.map(|(key, target)| tag(key, old.prefix.into()) | target.location.bits());
         let count = usize::from(old.count) - removed + usize::from(entry.is_some());
         let new = Header { version, count: count as u8, ..old };
         let (old_units, new_units) = (leaf_units(old), leaf_units(new));
@@ -179,7 +198,43 @@ impl Writer {
         if !is_own {
             self.discard(block, old_units);
         }
-        Child::leaf(target, count)
+        Child::leaf(target, count, count as u64)
+    }
+
+    fn splice_with_heads(
+        &mut self,
+        leaf: Child,
+        removed: Range<usize>,
+        added: Option<(&[u8], Target)>,
+    ) -> Child {
+        let (old, before) = (self.header(leaf.block), leaf.entries as usize);
+        let count = before - removed.len() + usize::from(added.is_some());
+        let new = Header { version: self.version(), count: count as u8 | WITH_HEADS, ..old };
+        let block =
+            if new == old { leaf.block } else { self.arena.take(Use::Leaves, leaf_units(new)) };
+        let (from, to) = (self.arena.memory().words(leaf.block), self.arena.memory().words(block));
+        let (start, at, behind) = (entries_start(old), removed.start, count + removed.end - before);
+        let old_heads = from[start + before..][..before * HEAD_WORDS].as_chunks().0;
+        let new_heads = to[start + count..][..count * HEAD_WORDS].as_chunks::<HEAD_WORDS>().0;
+        let lost = old_heads[removed.clone()].iter().map(|head| Head::load(head).elements());
+        let mut elements = leaf.elements - lost.sum::<u64>();
+        if new != old {
+            new.store(to);
+            copy(&from[1..start + at], &to[1..start + at]);
+            copy(&from[start + removed.end..start + before], &to[start + behind..start + count]);
+            copy(old_heads[..at].as_flattened(), new_heads[..at].as_flattened());
+            copy(old_heads[removed.end..].as_flattened(), new_heads[behind..].as_flattened());
+        }
+        if let Some((key, Target { location, content })) = added {
+            let head = Head::new(key, content);
+            to[start + at].store(tag(key, old.prefix.into()) | location.bits(), Relaxed);
+            head.store(&new_heads[at]);
+            elements += head.elements();
+        }
+        if new != old {
+            self.discard(leaf.block, leaf_units(old));
+        }
+        Child::leaf(block, count, elements)
     }
 
     // --- inner nodes ---
@@ -193,7 +248,13 @@ impl Writer {
         let memory = self.arena.memory();
         encoded.store(version, memory.words(separators));
         inner::store(branch, height, version, memory.words(block));
-        Child { block, entries: branch.entries(), size: branch.len() as u32, separators }
+        Child {
+            block,
+            entries: branch.entries(),
+            elements: branch.elements(),
+            size: branch.len() as u32,
+            separators,
+        }
     }
 
     /// Copies an inner node and discards it.
@@ -231,9 +292,10 @@ impl Writer {
             let height = self.root.height - self.path.len() as u8;
             let mut node = self.own_inner(node, height);
             let inner = Inner::load(self.arena.memory(), node, height);
-            let before = inner.child(at).entries;
+            let before = inner.child(at);
             inner.set_child(at, child);
-            node.entries = node.entries - before + child.entries;
+            node.entries = node.entries - before.entries + child.entries;
+            node.elements = node.elements - before.elements + child.elements;
             child = node;
         }
         self.root.top = Some(child);
@@ -270,6 +332,7 @@ impl Writer {
             return None;
         }
         let entries = node.entries - old.child(at).entries + left.entries + right.entries;
+        let elements = node.elements - old.child(at).elements + left.elements + right.elements;
         let units = old.separators().units_with(separator);
         let separators = self.arena.take(Use::Inner, units);
         let block = self.arena.take(Use::Inner, inner_units(size + 1, height));
@@ -278,7 +341,7 @@ impl Writer {
         old.separators().store_with(at, separator, version, memory.words(separators));
         inner::store_split(old, at, [left, right], version, memory.words(block));
         self.discard_inner(node, height);
-        Some(Child { block, entries, size: node.size + 1, separators })
+        Some(Child { block, entries, elements, size: node.size + 1, separators })
     }
 
     /// Stores one node, or two that are split at `middle` if there are too many children for one.

@@ -31,6 +31,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub use directory::{find, lock, refuse_link};
+use files::{check_newest, remove_leftovers};
+pub(crate) use files::{first_bytes, is_ours, is_segment};
+use overflow::Overflow;
+use snapshot::OpenedBeside;
+pub use snapshot::recover_snapshot;
+
 use crate::checkpoint::{Checkpoint, SegmentRecord};
 use crate::clock::ClockRecord;
 use crate::compaction::Progress;
@@ -44,17 +51,11 @@ use crate::log::Segments;
 use crate::log::keys::LogKeys;
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
 use crate::manifest::{Manifest, Origin, Role, State};
-use crate::names::Names;
+use crate::names::{MANIFEST_VERSION, Names};
 use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::reclaim::pin;
 use crate::replicated::replay::Replayed;
 use crate::replicated::tables::Replicas;
-pub use directory::{find, lock, refuse_link};
-use files::{check_newest, remove_leftovers};
-pub(crate) use files::{first_bytes, is_ours, is_segment};
-use overflow::Overflow;
-use snapshot::OpenedBeside;
-pub use snapshot::recover_snapshot;
 
 /// What to do about corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +143,7 @@ pub fn recover_with(
         disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
     }
     let files = disk.list(names.folder()).map_err(|e| Error::io("list", names.folder(), e))?;
-    let found = Manifest::load(disk, names)?;
+    let (found, version) = Manifest::load_with_version(disk, names)?.unzip();
     let beside = OpenedBeside::begin(options, names, found.as_ref());
     let kvs1_logs = kvs1::logs(disk, names, &files, found.as_ref())?;
     let mut manifest = match found {
@@ -205,7 +206,11 @@ pub fn recover_with(
         snapshot::check_unchanged(disk, names, &manifest)?;
     }
     let conversion = (manifest.origin == Origin::Kvs1Converting).then_some(kvs1_logs);
-    recovery.finish(conversion)
+    let recovered = recovery.finish(conversion)?;
+    if repairs_files && version.is_some_and(|version| version < MANIFEST_VERSION) {
+        segments.upgrade_manifest()?;
+    }
+    Ok(recovered)
 }
 
 /// Creates the manifest of a new store.

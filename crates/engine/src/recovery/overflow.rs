@@ -18,29 +18,30 @@ use crate::ids::{KeyspaceNumber, Location};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::keys::LogKeys;
+use crate::ordered::Target;
 use crate::reclaim::pin;
 
 /// The newest records of keys that are in no index. Empty unless an index is full.
 #[derive(Default)]
-pub struct Overflow(HashMap<KeyspaceNumber, HashMap<Box<[u8]>, Location>>);
+pub struct Overflow(HashMap<KeyspaceNumber, HashMap<Box<[u8]>, Target>>);
 
 impl Overflow {
     pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Location> {
-        self.0.get(&keyspace)?.get(key).copied()
+        self.0.get(&keyspace)?.get(key).map(|target| target.location)
     }
 
-    pub fn get_mut(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<&mut Location> {
+    pub fn get_mut(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<&mut Target> {
         self.0.get_mut(&keyspace)?.get_mut(key)
     }
 
-    pub fn insert(&mut self, keyspace: KeyspaceNumber, key: &[u8], location: Location) {
-        self.0.entry(keyspace).or_default().insert(key.into(), location);
+    pub fn insert(&mut self, keyspace: KeyspaceNumber, key: &[u8], target: Target) {
+        self.0.entry(keyspace).or_default().insert(key.into(), target);
     }
 
     /// Removes a key if its record is at `location`. Returns whether it was.
     fn remove(&mut self, keyspace: KeyspaceNumber, key: &[u8], location: Location) -> bool {
         let Some(keys) = self.0.get_mut(&keyspace) else { return false };
-        keys.get(key) == Some(&location) && keys.remove(key).is_some()
+        keys.get(key).is_some_and(|it| it.location == location) && keys.remove(key).is_some()
     }
 }
 
@@ -71,7 +72,7 @@ impl Recovery<'_> {
             }
         }
         for (number, keys) in std::mem::take(&mut self.overflow).0 {
-            for (key, location) in keys {
+            for (key, target) in keys {
                 let guard = pin();
                 let Some(keyspace) = self.keyspaces.get(number, &guard) else { continue };
                 if matches!(&keyspace.index, KeyIndex::Ordered(tree) if tree.has_all_keys()) {
@@ -79,7 +80,7 @@ impl Recovery<'_> {
                 }
                 let hash = KeyHash::of(self.segments.hash_seed, &key);
                 let records = LogKeys { segments: &self.segments, guard: &guard };
-                match keyspace.index.insert(hash, &key, location, &records) {
+                match keyspace.index.insert(hash, &key, target, &records) {
                     Err(error) if error.is_corruption() => self.note_corruption(error)?,
                     inserted => inserted?,
                 }

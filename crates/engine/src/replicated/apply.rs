@@ -23,7 +23,7 @@ use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
 use crate::log::commit::Change;
 use crate::log::misses::Misses;
-use crate::ordered::{PREFETCHED, Way};
+use crate::ordered::{Content, PREFETCHED, Way};
 use crate::reclaim::{Guard, pin};
 use crate::record::Kind;
 use crate::store::contents::Contents;
@@ -161,6 +161,7 @@ impl ReplicatedLog {
                 length,
                 sequence: record.sequence,
                 kind: record.kind,
+                content: Content::of(record),
                 old: None,
                 way: Way::UNKNOWN,
                 is_blind: false,

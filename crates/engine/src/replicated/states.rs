@@ -11,7 +11,7 @@ use crate::log::append::Placed;
 use crate::log::commit::Change;
 use crate::log::{Effect, Operation, Segment};
 use crate::manifest::Role;
-use crate::ordered::Way;
+use crate::ordered::{Content, Way};
 use crate::reclaim::pin;
 use crate::record::Kind;
 use crate::store::batch::WriteBatch;
@@ -68,6 +68,7 @@ impl LockedLogs<'_> {
                     length,
                     sequence,
                     kind,
+                    content: Content::of_effect(kind, effect),
                     old,
                     way,
                     is_blind: false,

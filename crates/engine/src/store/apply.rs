@@ -195,7 +195,7 @@ impl Contents {
             _ if batch.is_full() && batch.view().find(key, &records)?.is_none() => {
                 return Err(Error::KeyspaceFull { number: keyspace.number });
             }
-            _ => batch.insert(key, change.location, &records)?,
+            _ => batch.insert(key, change.target(), &records)?,
         };
         Ok(match old {
             None => Replaced::Record(None),
@@ -267,7 +267,7 @@ fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
         // key.
         Some((old, _)) if old != change.location => match change.kind {
             Kind::Remove => batch.remove_record(key, old),
-            _ => batch.replace_record(key, old, change.location),
+            _ => batch.replace_record(key, old, change.target()),
         },
         _ => false,
     }

@@ -27,6 +27,8 @@ pub struct WriteBatch {
     bytes: Vec<u8>,
     operations: Vec<Stored>,
     requirements: Vec<Requirement>,
+    /// The end of the last bytes that are not in the order of their operations.
+    moved_end: usize,
 }
 
 /// Identifies an open store in this process.
@@ -77,6 +79,8 @@ struct Stored {
     keyspace: Option<KeyspaceNumber>,
     start: usize,
     key_length: usize,
+    /// Maximum length of a value in this place.
+    room: usize,
     effect: StoredEffect,
 }
 
@@ -172,38 +176,41 @@ impl WriteBatch {
             Effect::Remove => StoredEffect::Remove,
         };
         let (keyspace, key_length) = (self.keyspace, key.len());
-        self.operations.push(Stored { keyspace, start, key_length, effect });
+        let room = self.bytes.len() - start - key_length;
+        self.operations.push(Stored { keyspace, start, key_length, room, effect });
         self
     }
 
-    /// Replaces the effect of operation `number`, if this is possible without moving other
-    /// operations. Returns whether it was possible.
+    /// Replaces the effect of operation `number`.
     ///
     /// # Panics
     /// If there is no such operation.
-    pub fn replace(&mut self, number: usize, effect: Effect<'_>) -> bool {
+    pub fn replace(&mut self, number: usize, effect: Effect<'_>) {
+        /// Maximum room for growth that a value gets when it moves, in bytes.
+        const SPARE: usize = 512;
+        let (value, effect) = match effect {
+            Effect::Set { value, tag, expires_at } => {
+                (value, StoredEffect::Set { value_length: value.len(), tag, expires_at })
+            }
+            Effect::Remove => (&[][..], StoredEffect::Remove),
+        };
         let is_last = number + 1 == self.operations.len();
-        let stored = &mut self.operations[number];
+        let (stored, end) = (&mut self.operations[number], self.bytes.len());
         let value_start = stored.start + stored.key_length;
-        match (stored.effect, effect) {
-            (StoredEffect::Set { value_length, .. }, Effect::Set { value, tag, expires_at })
-                if value.len() == value_length =>
-            {
-                self.bytes[value_start..value_start + value_length].copy_from_slice(value);
-                stored.effect = StoredEffect::Set { value_length, tag, expires_at };
-            }
-            _ if !is_last => return false,
-            (_, Effect::Set { value, tag, expires_at }) => {
-                self.bytes.truncate(value_start);
-                self.bytes.extend_from_slice(value);
-                stored.effect = StoredEffect::Set { value_length: value.len(), tag, expires_at };
-            }
-            (_, Effect::Remove) => {
-                self.bytes.truncate(value_start);
-                stored.effect = StoredEffect::Remove;
-            }
+        stored.effect = effect;
+        if is_last && stored.start >= self.moved_end {
+            self.bytes.truncate(value_start);
+            self.bytes.extend_from_slice(value);
+            stored.room = value.len();
+        } else if value.len() <= stored.room {
+            self.bytes[value_start..][..value.len()].copy_from_slice(value);
+        } else {
+            self.bytes.extend_from_within(stored.start..value_start);
+            self.bytes.extend_from_slice(value);
+            (stored.start, stored.room) = (end, value.len() + value.len().min(SPARE));
+            self.moved_end = end + stored.key_length + stored.room;
+            self.bytes.resize(self.moved_end, 0);
         }
-        true
     }
 
     /// Number of operations.
@@ -216,7 +223,7 @@ impl WriteBatch {
         self.operations.is_empty()
     }
 
-    /// Total length of keys and values in bytes.
+    /// Total length of keys and values in bytes, with the space that [replaced](WriteBatch::replace) ones have left.
     pub fn bytes(&self) -> u64 {
         self.bytes.len() as u64
     }
@@ -224,7 +231,8 @@ impl WriteBatch {
     /// Removes all operations but the first `count`.
     pub fn truncate(&mut self, count: usize) {
         if let Some(first) = self.operations.get(count) {
-            self.bytes.truncate(first.start);
+            self.moved_end = if count == 0 { 0 } else { self.moved_end };
+            self.bytes.truncate(if count == 0 { 0 } else { first.start.max(self.moved_end) });
             self.operations.truncate(count);
         }
     }
@@ -235,6 +243,7 @@ impl WriteBatch {
         self.operations.clear();
         self.requirements.clear();
         self.bytes.clear();
+        self.moved_end = 0;
     }
 
     /// Operation `number`, from 0, as it is written through the default keyspace.
@@ -302,32 +311,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operation_is_replaced_where_no_other_has_to_move() {
+    fn replaced_operations_leave_all_others_as_they_are() {
+        fn effect(value: &[u8]) -> Effect<'_> {
+            let tag = ValueTag::new(value.len() as u8 % 16);
+            if value.len() == 1 {
+                Effect::Remove
+            } else {
+                Effect::Set { value, tag, expires_at: None }
+            }
+        }
+        let (mut batch, mut random) = (WriteBatch::new(), fastrand::Rng::with_seed(1));
+        let mut model: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+        for step in 0..5000_u32 {
+            let (key, value) =
+                (vec![step as u8; random.usize(..3)], vec![!step as u8; random.usize(..9)]);
+            match (random.u8(..10), random.usize(..=model.len())) {
+                (0, count) => {
+                    batch.truncate(count);
+                    model.truncate(count);
+                }
+                (1..6, number) if number < model.len() => {
+                    batch.replace(number, effect(&value));
+                    let (_, known) = &mut model[number];
+                    *known = value;
+                }
+                _ => {
+                    batch.push(&key, effect(&value));
+                    model.push((key, value));
+                }
+            }
+            let expected = model.iter().map(|(key, value)| (&key[..], effect(value)));
+            assert!(batch.operations().map(|it| (it.key, it.effect)).eq(expected));
+        }
+    }
+
+    #[test]
+    fn a_value_that_grows_moves_rarely() {
         let mut batch = WriteBatch::new();
-        batch.set("a", "one").set("b", "two");
-        let tag = ValueTag::new(3);
-        let set =
-            |value: &'static str| Effect::Set { value: value.as_bytes(), tag, expires_at: None };
-        assert!(batch.replace(0, set("six")));
-        assert_eq!(batch.operation(0).effect, set("six"));
-        assert!(!batch.replace(0, set("seven")), "the next one stands behind it");
-        assert!(!batch.replace(0, Effect::Remove));
-        assert!(batch.replace(1, set("longer")));
-        let operation = |batch: &WriteBatch, number| {
-            let Operation { key, effect, .. } = batch.operation(number);
-            let value = match effect {
-                Effect::Set { value, .. } => Some(value.to_vec()),
-                Effect::Remove => None,
-            };
-            (key.to_vec(), value)
-        };
-        assert_eq!(operation(&batch, 0), (b"a".to_vec(), Some(b"six".to_vec())));
-        assert_eq!(operation(&batch, 1), (b"b".to_vec(), Some(b"longer".to_vec())));
-        assert!(batch.replace(1, Effect::Remove));
-        assert_eq!(operation(&batch, 1), (b"b".to_vec(), None));
-        assert_eq!((batch.len(), batch.bytes()), (2, 5));
-        batch.truncate(1);
-        assert_eq!((batch.len(), batch.bytes()), (1, 4));
-        assert_eq!(operation(&batch, 0), (b"a".to_vec(), Some(b"six".to_vec())));
+        batch.set("a", "").set("b", "");
+        for length in 0..600 {
+            batch.replace(
+                0,
+                Effect::Set { value: &vec![0; length], tag: ValueTag::PLAIN, expires_at: None },
+            );
+        }
+        assert!(batch.bytes() < 4 * 600, "{}", batch.bytes());
     }
 }

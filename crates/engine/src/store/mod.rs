@@ -38,6 +38,8 @@ mod marks_tests;
 pub mod meter;
 pub mod newest;
 pub mod ordered;
+#[cfg(feature = "server")]
+mod part;
 pub mod pinned;
 pub mod previous;
 pub mod quarantine;
@@ -59,10 +61,17 @@ pub mod verify;
 pub mod watcher;
 pub mod write;
 
+use core::Core;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use background::Threads;
+use batch::OpenStore;
+pub use keyspace::Keyspace;
+use snapshot::Snapshot;
+use transaction::Transaction;
 
 use crate::disk::{DiskLock, MemoryDisk};
 use crate::error::{Error, Result};
@@ -71,12 +80,6 @@ use crate::kvs1;
 use crate::options::{Durability, Maintenance, Options, StoreAccess, Writers};
 use crate::reclaim::pin;
 use crate::recovery::{self, OnCorruption, RecoveryReport, Trust};
-use background::Threads;
-use batch::OpenStore;
-use core::Core;
-pub use keyspace::Keyspace;
-use snapshot::Snapshot;
-use transaction::Transaction;
 
 /// A key with its value, version and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]

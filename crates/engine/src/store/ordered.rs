@@ -1,6 +1,8 @@
 //! What only ordered keyspaces can do: ranges, the first and last keys, and ranks.
 
 mod bounds;
+#[cfg(feature = "server")]
+mod elements;
 mod range;
 mod stretch;
 #[cfg(feature = "server")]
@@ -9,6 +11,8 @@ mod view;
 use std::sync::Arc;
 
 pub use self::bounds::{KeyRange, Owned};
+#[cfg(feature = "server")]
+pub use self::elements::{Indexed, RecordsReader};
 pub use self::range::{End, Range};
 #[cfg(feature = "server")]
 pub use self::view::OrderedView;

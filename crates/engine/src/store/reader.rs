@@ -93,6 +93,27 @@ impl Reader<'_> {
     /// Maximum number of keys that [`prefetch`](Reader::prefetch) handles.
     pub const MAX_PREFETCH: usize = 16;
 
+    /// As [`read`](Reader::read), but `take` may get only a part of the value. It also gets
+    /// the length of the whole value. A long value is checked once, and not read again while the store
+    /// remembers that.
+    pub fn read_part<R>(
+        &self,
+        key: &[u8],
+        part: crate::ValuePart<'_>,
+        mut take: impl FnMut(EntryRef<'_>, usize) -> R,
+    ) -> Result<Option<R>> {
+        let (keyspace, mut taken) = (self.keyspace, None);
+        let take =
+            &mut |record: &Record<'_>, length| taken = Some(take(EntryRef::of(record), length));
+        let exists = keyspace.contents().read_part(
+            (&keyspace.state, key, part),
+            &|| self.moment().now,
+            &self.guard,
+            take,
+        )?;
+        Ok(taken.filter(|_| exists))
+    }
+
     /// As [`read`](Reader::read), but also finds an entry that has expired and was not removed yet.
     pub fn read_expired<R>(
         &self,
@@ -159,7 +180,13 @@ impl Reader<'_> {
         let (contents, state) = (self.keyspace.contents(), &*self.keyspace.state);
         if let Ok(tree) = self.keyspace.tree() {
             let keys = keys.take(Self::MAX_PREFETCH);
-            super::previous::search_together(contents, &self.guard, tree, keys);
+            let mut records =
+                crate::log::segment::MappedRecords::new(&contents.segments, &self.guard);
+            let searches = tree.view(&self.guard).search_together(keys);
+            searches
+                .iter()
+                .filter_map(crate::ordered::Search::floor)
+                .for_each(|it| records.prefetch_block(it));
             return;
         }
         let mut hashed = [None; Self::MAX_PREFETCH];

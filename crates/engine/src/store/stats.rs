@@ -30,6 +30,8 @@ pub struct Stats {
     pub index_bytes: u64,
     /// Keys and values written by callers since the store was opened.
     pub user_bytes_written: u64,
+    /// Records appended by writes since the store was opened, without the copies of compaction.
+    pub bytes_appended: u64,
     /// Records and checkpoints written since the store was opened.
     pub bytes_written: u64,
     /// Records copied since the store was opened, so that neighbours in ordered keyspaces are
@@ -75,6 +77,7 @@ impl Stats {
             quarantined_segments: quarantined.count() as u64,
             index_bytes: core.contents.keyspaces.index_bytes(),
             user_bytes_written: load(&core.writer.user_bytes),
+            bytes_appended: core.log_end.appended(),
             bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
             gathered_bytes: load(&core.compactor.gathered),
             compaction_debt: stale_bytes.saturating_sub(allowed),

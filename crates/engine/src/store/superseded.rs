@@ -58,6 +58,7 @@ mod tests {
                 let (length, sequence, kind) = (1, Sequence(1), Kind::Set);
                 let (old, way) = (None, Way::UNKNOWN);
                 let change = Change {
+                    content: crate::ordered::Content::Plain,
                     keyspace,
                     hash,
                     location,

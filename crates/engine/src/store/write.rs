@@ -14,7 +14,7 @@ use crate::log::end::LogEnd;
 use crate::log::in_flight::InFlight;
 use crate::log::{Appender, Effect, Operation, Segment};
 use crate::options::Durability;
-use crate::ordered::PREFETCHED;
+use crate::ordered::{Content, PREFETCHED};
 use crate::reclaim::{Guard, pin};
 use crate::record::Kind;
 use crate::replicated::tables::Replicas;
@@ -335,6 +335,7 @@ impl BatchWriter {
                 Effect::Remove => (Kind::Remove, 0, None),
             };
             user_bytes += (operation.key.len() + value) as u64;
+            let content = Content::of_effect(kind, operation.effect);
             let change = Change {
                 keyspace: operation.keyspace,
                 hash,
@@ -342,6 +343,7 @@ impl BatchWriter {
                 length: placed.length,
                 sequence: placed.sequence,
                 kind,
+                content,
                 old,
                 way,
                 is_blind,

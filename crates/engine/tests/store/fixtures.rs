@@ -159,7 +159,7 @@ fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
 // --- versions of the manifest ---
 
 /// The version that this build writes.
-const NEWEST: u8 = 8;
+const NEWEST: u8 = 9;
 
 fn line(entry: &Entry) -> String {
     let expiry = entry.expires_at.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
@@ -209,10 +209,10 @@ fn a_store_of_each_version_opens_and_goes_on_with_the_newest() {
         let has_checkpoint = copy.path().join("segments/checkpoint").exists();
         let store = open_and_compare(copy.path(), version);
         assert_eq!(store.recovery_report().keys_from_checkpoint > 0, has_checkpoint);
+        assert_eq!(version_of(copy.path()), NEWEST);
         store.set("new", "1").unwrap();
         assert!(store.remove("new").unwrap());
         store.close().unwrap();
-        assert_eq!(version_of(copy.path()), NEWEST);
         open_and_compare(copy.path(), version).compact().unwrap();
         open_and_compare(copy.path(), version);
     }
@@ -271,6 +271,7 @@ fn make_fixture() {
     store.compact().unwrap();
     assert!(store.stats().compressed_bytes > 0);
     events.remove_prefix("1").unwrap();
+    events.set_with("block", [3, 0], SetOptions::new().tag(ValueTag::BLOCK)).unwrap();
     store.checkpoint().unwrap();
     (40..44).for_each(write);
     store.set("film", "f".repeat(1000)).unwrap();

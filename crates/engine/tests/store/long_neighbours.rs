@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Keyspace, KvStore, Maintenance, Options, WriteBatch};
+use aryavarth::{Keyspace, KvStore, Maintenance, Options, ValuePart, WriteBatch};
 
 const LONG: usize = 1 << 20;
 
@@ -37,4 +37,42 @@ fn a_key_that_becomes_corrupt_after_a_comparison_does_not_appear_missing() {
     disk.flip_bit(&path, key as u64, 0);
     assert!(ordered.contains("item-long").is_err());
     assert!(ordered.remove("item-long").is_err());
+}
+
+#[test]
+fn questions_about_a_key_read_its_long_value_once() {
+    let disk = SimDisk::new();
+    let (store, _) = fill(&disk);
+    store.set("long", vec![7; LONG]).unwrap();
+    store.expire_in("long", std::time::Duration::from_secs(60)).unwrap();
+    let before = disk.bytes_read();
+    for _ in 0..100 {
+        let found = store.reader().read_part(b"long", ValuePart::Start, |it, length| {
+            (it.value[31], it.expires_at.is_some(), length)
+        });
+        assert_eq!(found.unwrap(), Some((7, true, LONG)));
+    }
+    assert!(disk.bytes_read() - before < 2 * LONG as u64);
+}
+
+#[test]
+fn each_range_of_a_long_value_is_checked_without_the_rest() {
+    let disk = SimDisk::new();
+    let (store, _) = fill(&disk);
+    let value: Vec<u8> =
+        (0..LONG as u32 / 4).flat_map(u32::to_be_bytes).chain(*b"the end").collect();
+    store.set("long", &value).unwrap();
+    let read = |at: usize| {
+        store
+            .reader()
+            .read_part(b"long", ValuePart::Range(&|_| at..at + 7), |it, _| it.value.to_vec())
+    };
+    assert!(read(0).unwrap().unwrap() == value);
+    for at in (4090..4100).chain([0, LONG]) {
+        assert_eq!(read(at).unwrap().unwrap(), value[at..at + 7]);
+    }
+    let (path, _) = disk.files().into_iter().find(|it| it.0.ends_with("0000000001.seg")).unwrap();
+    let end = disk.contents(&path).windows(7).position(|bytes| bytes == b"the end").unwrap();
+    disk.flip_bit(&path, end as u64, 0);
+    assert!(read(LONG).unwrap_err().is_corruption());
 }

@@ -158,7 +158,18 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
         inboxes.set(format!("{:02}{:03}", number % 40, number / 40), value(number)).unwrap();
     }
     disk.evict_pages();
-    let read = || inboxes.prefix("17").expecting(100).collect::<aryavarth::Result<Vec<_>>>();
+    let read = || {
+        inboxes.in_order(|view| {
+            let records = view
+                .between((b"17", b"18"), aryavarth::RangeEnd::Start)?
+                .collect::<Result<Vec<_>, _>>()?;
+            let mut reader = view.read_together(&inboxes, records.iter())?;
+            records
+                .iter()
+                .map(|_| reader.read_next(|key, _| key.to_vec()))
+                .collect::<Result<Vec<_>, _>>()
+        })
+    };
     let (entries, fetches) = without_waiting((&disk, &store), read);
     assert_eq!(entries.len(), 100);
     assert!(fetches <= 3, "{fetches} fetches");

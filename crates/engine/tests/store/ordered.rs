@@ -5,7 +5,6 @@ mod ranges;
 mod removal;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,8 +117,10 @@ fn a_corrupt_record_affects_no_other_key() {
     assert_eq!(events.range(..).rev().filter(|entry| entry.is_ok()).count(), 149);
     let first = |from: usize, to: usize| {
         let (from, to) = (key(from), key(to));
-        let range = (Bound::Included(from.as_bytes()), Bound::Excluded(to.as_bytes()));
-        events.in_order(|view| view.outermost(range, RangeEnd::Start, |entry| entry.key.to_vec()))
+        events.in_order(|view| {
+            let first = view.between((from.as_bytes(), to.as_bytes()), RangeEnd::Start)?.next();
+            first.map(|record| view.content(&record?, |key, _| key.to_vec())).transpose()
+        })
     };
     assert!(matches!(first(70, 72), Err(Error::Corrupt { .. })));
     assert_eq!(first(69, 71).unwrap(), Some(key(69).into_bytes()));

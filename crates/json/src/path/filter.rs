@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use regex::{Regex, RegexBuilder};
 
 use super::select::Search;
-use super::{Step, long_match};
+use super::{Step, excerpt, long_match};
 use crate::size::{Size, is_container};
 use crate::{Budget, JsonError, Value, number};
 
@@ -49,6 +49,15 @@ pub(super) const OPERATORS: [(&str, Operator); 7] = [
 ];
 
 impl Filter {
+    pub(super) fn uses_root(&self) -> bool {
+        match self {
+            Filter::Any(parts) | Filter::All(parts) => parts.iter().any(Filter::uses_root),
+            Filter::Not(filter) => filter.uses_root(),
+            Filter::Exists(term) => term.uses_root(),
+            Filter::Comparison(left, _, right) => left.uses_root() || right.uses_root(),
+        }
+    }
+
     pub(super) fn accepts<'v>(
         &self,
         value: &'v Value,
@@ -71,6 +80,14 @@ impl Filter {
 }
 
 impl Term {
+    fn uses_root(&self) -> bool {
+        match self {
+            Term::Current(steps) => excerpt::uses_root(steps),
+            Term::Root(_) => true,
+            Term::Literal(_) => false,
+        }
+    }
+
     /// Whether `test` accepts any of its values.
     fn any<'v, 'b, 'g>(
         &self,

@@ -1,5 +1,6 @@
 //! Paths as Redis has them: those with `$`, which resemble RFC 9535, and the old ones, such as `.a.b`.
 
+mod excerpt;
 mod filter;
 mod long_match;
 mod parser;
@@ -7,6 +8,7 @@ mod select;
 
 use std::fmt;
 
+pub use self::excerpt::Cover;
 use self::filter::Filter;
 pub(crate) use self::select::MAX_MATCHES;
 use self::select::Search;
@@ -20,6 +22,8 @@ const MEMORY_OF_BYTE: usize = 128;
 pub struct Path {
     text: String,
     steps: Vec<Step>,
+    /// Number of containers around the value at which the steps begin.
+    pub(crate) around: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +49,7 @@ impl Path {
         if text.len() > MAX_PATH_LENGTH {
             return Err(JsonError::LongPath);
         }
-        Ok(Path { text: text.to_owned(), steps: parser::parse(text)? })
+        Ok(Path { text: text.to_owned(), steps: parser::parse(text)?, around: 0 })
     }
 
     pub fn parse_within(text: &[u8], budget: &mut Budget<'_>) -> Result<Path, JsonError> {

@@ -46,6 +46,12 @@ impl FreeLists {
         // SAFETY: `free` has written the link.
         first.set(unsafe { block.cast::<Link>().read() });
         self.room.set(self.room.get() + size);
+        #[cfg(all(target_arch = "x86_64", not(miri)))]
+        if let Some(next) = first.get() {
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+            // SAFETY: every x86-64 CPU has SSE. The next call would wait for the link in this block.
+            unsafe { _mm_prefetch::<_MM_HINT_T0>(next.as_ptr().cast()) };
+        }
         Some(block)
     }
 

@@ -20,15 +20,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
-
 pub use aryavarth_topology::{ClusterId, Incarnation, NodeId};
+use parking_lot::RwLock;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with another one are refused, so raising it prevents
 /// rolling upgrades. New features use a cluster version instead.
-pub const PROTOCOL: u32 = 7;
+pub const PROTOCOL: u32 = 8;
 
 /// The cluster of a process that is not a node yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);

@@ -9,7 +9,6 @@ use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_indexer::{Call, Definition, Uncommitted};
-use aryavarth_search::Source;
 use aryavarth_topology::ELEMENTS;
 
 use crate::run::ServerContext;
@@ -62,8 +61,7 @@ fn copy_uncommitted(
     let mut charge = cx.server().data.charge(call.sender);
     let (schema, mut has_room) = (&definition.schema, true);
     cx.queue().each_uncommitted(|write| {
-        let is_element = write.keyspace == ELEMENTS.number && schema.source == Source::Hash;
-        if is_element || schema.covers(write.key) {
+        if write.keyspace == ELEMENTS.number || schema.covers(write.key) {
             let length = if let Effect::Set { value, .. } = write.effect { value.len() } else { 0 };
             has_room = has_room && charge.take(write.key.len() + length + OVERHEAD);
             has_room.then(|| call.uncommitted.add(write));

@@ -18,10 +18,10 @@ fn the_index_of_each_node_stays_within_its_limit() {
     ];
     let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Long).with(settings).begun();
     let mut client = connect(&cluster, roles(&cluster)[1]);
-    // Each list is too long for one record.
+    // Each item is too long for a block.
     for list in 0..10 {
         let list = list.to_string();
-        client.call(&[&[b"RPUSH", list.as_bytes()][..], &[&b"item"[..]; 3000]].concat());
+        client.call(&[&[b"RPUSH", list.as_bytes()][..], &[&[7; 250][..]; 1000]].concat());
     }
     for node in 0..3 {
         eventually("the index is within its limit", || {
@@ -29,7 +29,7 @@ fn the_index_of_each_node_stays_within_its_limit() {
             (50.0..=100.0).contains(&part.trim_end_matches('%').parse::<f64>().unwrap())
         });
     }
-    assert_eq!(client.call(&[b"LLEN", b"9"]).value(), Some(3000));
+    assert_eq!(client.call(&[b"LLEN", b"9"]).value(), Some(1000));
 }
 
 #[test]

@@ -21,6 +21,9 @@ mod client_libraries;
 mod cluster_wide;
 mod command_line;
 mod corrupt_disks;
+#[path = "../support/cost_table.rs"]
+mod cost_table;
+mod costs;
 mod following;
 mod full_and_slow_disks;
 mod growth;

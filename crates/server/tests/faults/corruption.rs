@@ -69,7 +69,8 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     let (early, late) = (4_102_444_700_000_u64, 4_102_444_800_000_u64);
     let long = "x".repeat(9000);
     run(&mut client, &format!("HSETEX h PXAT {early} FIELDS 2 a 1 long {long}")).unwrap();
-    run(&mut client, &format!("HSETEX h PXAT {late} FIELDS 1 last 2")).unwrap();
+    // With this name, the deadline is a record of its own.
+    run(&mut client, &format!("HSETEX h PXAT {late} FIELDS 1 last{long} 2")).unwrap();
     corrupt(&disk, &[&late.to_be_bytes()[..], b"last"].concat());
     assert_eq!(code(&run(&mut client, "HDEL h a").unwrap_err()), "IOERR");
     assert_eq!(run(&mut client, "HGET h a").unwrap(), Value::BulkString(b"1".to_vec()));

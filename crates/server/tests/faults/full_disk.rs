@@ -10,7 +10,7 @@ use redis::{Connection, Value};
 
 use crate::machine::{Machine, code, run};
 
-fn fill(client: &mut Connection, length: usize) -> u32 {
+pub fn fill(client: &mut Connection, length: usize) -> u32 {
     let value = "x".repeat(length);
     for number in 0..100_000 {
         if let Err(error) = run(client, &format!("SET filler:{number} {value}")) {

@@ -10,6 +10,7 @@ mod changes;
 mod cold;
 mod corruption;
 mod crash;
+mod divided;
 #[path = "../support/embedded.rs"]
 mod embedded;
 mod full_disk;

@@ -116,7 +116,7 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
     let old = data("old", 20);
     for (new, keep) in [(&short_values, 0), (&short_values, 3600), (&long_value, 0)] {
         let (expected, mut outcomes) = ([contents_of(&old), contents_of(new)], [0; 2]);
-        for capacity in (900..2800).step_by(200) {
+        for capacity in (700..2800).step_by(200) {
             let disk = SimDisk::new();
             disk.set_capacity(capacity << 10);
             let machine =

@@ -11,6 +11,7 @@
 
 mod bloom;
 mod cold;
+mod costs;
 mod field_expiry;
 mod import;
 mod keys;
@@ -71,17 +72,16 @@ impl Test {
     /// Number of elements of all large collections. The server must have stopped.
     fn count_elements(&self) -> u64 {
         let store = KvStore::open(self.server.store()).unwrap();
-        let elements = store.keyspaces().into_iter().find(|it| it.name == ELEMENTS.name).unwrap();
+        let elements = elements_in(&store);
         store.close().unwrap();
-        elements.len
+        elements
     }
 
     /// Waits until the store has only this number of elements, because the server has removed the
     /// others. Leaves the server stopped.
     fn await_elements(&mut self, expected: u64) {
         eventually("removed elements leave the store", || {
-            let keyspaces = self.server.server().data.store_for_tests().keyspaces();
-            keyspaces.iter().any(|it| it.name == ELEMENTS.name && it.len == expected)
+            elements_in(self.server.server().data.store_for_tests()) == expected
         });
         self.stop();
         assert_eq!(self.count_elements(), expected);
@@ -169,4 +169,9 @@ fn large_collections_behave_like_simple_models() {
 #[test]
 fn uncommitted_changes_are_seen_and_committed() {
     (10..12).for_each(|seed| run("always", seed, 300));
+}
+
+fn elements_in(store: &KvStore) -> u64 {
+    let elements = store.keyspace(ELEMENTS.name, aryavarth::Keyspace::ordered()).unwrap();
+    elements.in_order(|view| view.elements_before(&[u8::MAX])).unwrap()
 }

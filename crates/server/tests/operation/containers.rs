@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use aryavarth_testkit::{Reply, TestServer, eventually, poll};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, poll};
 
 use super::index_limit::{is_refusal, write};
 use crate::small_disk::SmallDisk;
 
-/// Items of a list.
+/// Items or keys in a request.
 const ITEMS: usize = 10_000;
-/// Without a limit, their index would take more than the container has.
-const LISTS: usize = 700;
+/// An index entry for each of their items would take more than the container has.
+const REQUESTS: usize = 800;
 
 /// A control group with 64 MiB of memory, and a directory for the store.
 struct Container {
@@ -50,20 +50,43 @@ impl Drop for Container {
     }
 }
 
+fn push_numbers(client: &mut Connection) {
+    let numbers: Vec<String> = (0..ITEMS).map(|number| number.to_string()).collect();
+    for list in (0..REQUESTS).map(|list| list.to_string()) {
+        let words: Vec<&str> =
+            ["RPUSH", &list].into_iter().chain(numbers.iter().map(String::as_str)).collect();
+        let reply = client.ask(&words).unwrap();
+        assert_eq!(reply.value(), Some(ITEMS as u64), "{reply:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn eight_million_short_items_fit_into_the_container() {
+    let container = Container::new();
+    let server = container.start(&[]);
+    push_numbers(&mut server.client());
+    server.kill();
+    let server = container.start(&[]);
+    let mut client = server.client();
+    for list in 0..REQUESTS {
+        assert_eq!(
+            client.call(&[b"LINDEX", list.to_string().as_bytes(), b"9999"]),
+            Reply::Bulk(b"9999".to_vec())
+        );
+    }
+}
+
 #[test]
 #[ignore = "needs root"]
 fn a_cache_of_short_items_survives_in_its_container() {
     let container = Container::new();
     let cache = ["--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru"];
     let server = container.start(&cache);
-    let mut client = server.client();
-    for list in 0..LISTS {
-        let reply = write(&mut client, "RPUSH", &list.to_string(), ITEMS);
-        assert_eq!(reply.value(), Some(ITEMS as u64), "{reply:?}");
-    }
+    push_numbers(&mut server.client());
     server.kill();
     let server = container.start(&cache);
-    let newest = (LISTS - 1).to_string();
+    let newest = (REQUESTS - 1).to_string();
     assert_eq!(server.client().call(&[b"LLEN", newest.as_bytes()]).value(), Some(ITEMS as u64));
 }
 
@@ -74,14 +97,18 @@ fn an_index_that_fills_its_container_refuses_writes_and_opens_again() {
     let server = container.start(&[]);
     let mut client = server.client();
     let mut is_refused =
-        |list: &usize| is_refusal(&write(&mut client, "RPUSH", &list.to_string(), ITEMS));
-    let lists = (0..LISTS).find(&mut is_refused).expect("a write is refused");
-    assert!(lists > 200, "only {lists} lists fit");
+        |request: &usize| is_refusal(&write(&mut client, "MSET", &request.to_string(), ITEMS));
+    let keys = ITEMS * (0..REQUESTS).find(&mut is_refused).expect("a write is refused");
+    assert!(keys > 2_000_000, "only {keys} keys fit");
     server.kill();
     let server = container.start(&[]);
     let mut client = server.client();
-    assert_eq!(client.call(&[b"DBSIZE"]).value(), Some(lists as u64));
-    (0..10).for_each(|list| _ = client.call(&[b"DEL", list.to_string().as_bytes()]));
+    assert_eq!(client.call(&[b"DBSIZE"]).value(), Some(keys as u64));
+    for request in 0..10 {
+        let mut words = vec!["DEL".to_owned()];
+        words.extend((0..ITEMS).map(|number| format!("{request}:{number}")));
+        client.ask(&words.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+    }
     eventually("writes resume", || !client.ask(&["SET", "key", "1"]).unwrap().has_error());
 }
 

@@ -7,8 +7,8 @@ use crate::embedded::Embedded;
 
 /// The entries that the index has room for.
 const ROOM: u64 = 12_000;
-/// Elements that a write adds. So many make a large collection.
-const ELEMENTS: usize = 3000;
+/// Elements that a write adds. Their records count as 3000 entries.
+const ELEMENTS: usize = 1000;
 const CACHE: &[(&str, &str)] = &[("maxmemory", "32mb"), ("maxmemory-policy", "allkeys-lru")];
 
 fn start(settings: &[(&str, &str)]) -> (Embedded, Connection) {
@@ -18,12 +18,12 @@ fn start(settings: &[(&str, &str)]) -> (Embedded, Connection) {
     (server, client)
 }
 
-/// Writes tiny elements to the collection `key`, or tiny keys that begin with `key`.
+/// Writes elements that are too long for blocks to the collection `key`, or tiny keys that begin with `key`.
 pub fn write(client: &mut Connection, command: &str, key: &str, count: usize) -> Reply {
     let element = |number: usize| match command {
         "MSET" => vec![format!("{key}:{number}"), "1".to_owned()],
-        "HSET" | "ZADD" => vec![number.to_string(); 2],
-        _ => vec![number.to_string()],
+        "HSET" | "ZADD" => vec![number.to_string(), format!("{number:0250}")],
+        _ => vec![format!("{number:0250}")],
     };
     let elements: Vec<String> = (0..count).flat_map(element).collect();
     let mut words = if command == "MSET" { vec![command] } else { vec![command, key] };
@@ -55,12 +55,17 @@ fn overfill(server: &Embedded, client: &mut Connection, count: usize) {
 }
 
 #[test]
-fn a_cache_of_tiny_elements_evicts_long_before_maxmemory() {
+fn a_cache_of_short_elements_evicts_long_before_maxmemory() {
     for command in ["RPUSH", "SADD", "HSET", "ZADD", "MSET"] {
         let (server, mut client) = start(CACHE);
         let data = &server.server().data;
         for key in 0..8 {
-            let reply = write(&mut client, command, &key.to_string(), ELEMENTS);
+            let reply = write(
+                &mut client,
+                command,
+                &key.to_string(),
+                if command == "MSET" { 3 * ELEMENTS } else { ELEMENTS },
+            );
             assert!(!reply.has_error(), "{command}: {reply:?}");
             eventually("the index is within its limit", || data.indexed_records() <= ROOM);
         }

@@ -365,16 +365,17 @@ fn a_worker_reads_no_long_record() {
     let (server, mut client) = start();
     let value = vec![b'x'; 40 << 20];
     client.call(&[b"SET", b"long", &value]);
-    client.call(&[b"XADD", b"stream", b"1-1", b"field", &value]);
+    client.call(&[b"RPUSH", b"list", &value]);
+    client.call(&[b"HSET", b"hash", b"field", &value]);
     let (worker, process) = (worker_of(&server), format!("/proc/{}", server.process_id()));
     let ticks = || (cpu_ticks(&worker), cpu_ticks(process.as_ref()));
     // The replies are short, but each request reads a whole record.
     for lines in [
-        "STRLEN long",
-        "TTL long",
-        "MULTI,PERSIST long,EXEC",
-        "XRANGE stream 2 +",
-        "XREAD STREAMS stream 1-1",
+        "BITCOUNT long 0 0",
+        "BITFIELD_RO long GET u8 0",
+        "MULTI,BITPOS long 1,EXEC",
+        "LPOS list other",
+        "HSTRLEN hash field",
     ] {
         let before = ticks();
         while ticks().1 < before.1 + 20 {

@@ -186,11 +186,13 @@ impl Session {
                 let (text, before) = text
                     .split_once(" -")
                     .map_or((text, 0_u64), |(text, before)| (text, number(before)));
-                let zeros = vec![0; before as usize + text.len()];
+                // The header of a segment stays intact.
+                let start = |at: u64| at.saturating_sub(before).max(at.min(64));
+                let zeros = |at: u64| vec![0; (at - start(at)) as usize + text.len()];
                 let places =
                     self.cluster().corrupt(machine, text.as_bytes(), |path, at| match directive {
-                        "!corrupt" => disk.flip_bit(path, at - before, 0),
-                        _ => disk.overwrite(path, at - before, &zeros),
+                        "!corrupt" => disk.flip_bit(path, start(at), 0),
+                        _ => disk.overwrite(path, start(at), &zeros(at)),
                     });
                 assert!(places > 0, "machine {machine} has no {text:?}");
             }

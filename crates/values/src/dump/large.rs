@@ -8,30 +8,42 @@ use aryavarth::ValueTag;
 
 use super::{PIECE, Reader, Value, malformed, too_long};
 use crate::chunks;
-use crate::elements::{CollectionId, Element, MainParts, Part};
+use crate::elements::{CollectionId, Compact, Element, MainParts, Part, root};
 use crate::rdb::{self, Object};
 use crate::stream::{Block, ElementKey, Sent, Stream, StreamId, piece_of};
 use crate::types::{self, Collection, Exchange, ValueType};
 
-/// A value with a record for each element.
+/// A value with elements.
 pub struct Large<'r> {
     reader: &'r Reader,
     pub value_type: ValueType,
     id: CollectionId,
     parts: MainParts,
+    compact: Option<Compact>,
 }
 
 impl<'r> Large<'r> {
     pub(super) fn of(reader: &'r Reader, tag: ValueTag, root: &[u8]) -> io::Result<Large<'r>> {
         let large = || {
             let (value_type, id) = (ValueType::of(tag, root)?, CollectionId::of_root(root)?);
-            Some(Large { reader, value_type, id, parts: types::main_parts(value_type)? })
+            Some(Large {
+                reader,
+                value_type,
+                id,
+                parts: types::main_parts(value_type)?,
+                compact: root::compact(root),
+            })
         };
         large().ok_or_else(malformed)
     }
 
     /// Reads the value at once if it has only one piece. `None` if it has no elements.
     pub(super) fn into_value(self) -> io::Result<Option<Value<'r>>> {
+        if let Some(compact) = self.compact {
+            let Some(packed) = self.pack_compact(compact)? else { return Ok(None) };
+            let object = types::unpack(self.value_type.tag(), &packed).ok_or_else(malformed)?;
+            return Ok(self.reader.alive(object).map(Value::Whole));
+        }
         let mut first = self.pieces().take(2).collect::<io::Result<Vec<_>>>()?;
         if first.len() > 1 {
             return Ok(Some(Value::Large(self)));
@@ -104,9 +116,24 @@ impl<'r> Large<'r> {
         Ok(producers.is_used() || first(Sent::current(producers.epoch, oldest))?.is_some())
     }
 
+    fn pack_compact(&self, compact: Compact) -> io::Result<Option<Vec<u8>>> {
+        let all =
+            self.reader.with_arrivals(self.id.range(self.parts)).collect::<io::Result<Vec<_>>>()?;
+        let pack = |all| types::gather_compact(self.value_type, compact, all).ok_or_else(malformed);
+        Some(all).filter(|all| !all.is_empty()).map(pack).transpose()
+    }
+
     /// See [`Reader::pack`].
     pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
         let too_long = || too_long(self.value_type, limit);
+        if let Some(compact) = self.compact {
+            let packed = self.pack_compact(compact)?;
+            return if packed.as_ref().is_some_and(|it| it.len() > limit) {
+                Err(too_long())
+            } else {
+                Ok(packed)
+            };
+        }
         let (mut found, mut length) = (Vec::new(), 0);
         for element in self.reader.elements(self.id.range(self.parts)) {
             let element = element?;

@@ -28,10 +28,14 @@ use aryavarth_topology::{ELEMENTS, Slot};
 pub use self::chunked::Chunked;
 pub use self::commands::{append, set_counters};
 pub use self::large::Large;
+use crate::blocks::{self, Arrival};
 use crate::elements::{self, CollectionId, Element, MainParts, Part};
+use crate::json::Json;
+use crate::json::tree::{Gathered, Totals};
+use crate::module::ModuleValue;
 use crate::rdb::Object;
 use crate::stream::Stream;
-use crate::types::{self, ValueType, is_module, is_root};
+use crate::types::{self, ModuleType, ValueType, is_module, is_root};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 
@@ -142,6 +146,12 @@ impl Reader {
         // An entry has a time of day, but the deadline within a hash is by the clock of the store.
         let stored = expires_at.map(|at| UnixMillis(at.0.saturating_add_signed(self.deviation)));
         let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
+        if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
+            let Some(text) = self.document(id, totals)? else { return Ok(None) };
+            let document = ModuleValue::new(ModuleType::of::<Json>(), text, Vec::new());
+            let value = Value::Whole(Object::Module(document.ok_or_else(malformed)?));
+            return Ok(Some(Key { name, expires_at, value }));
+        }
         let value = match tag {
             ValueTag::PLAIN => Some(Value::Whole(Object::String(bytes))),
             tag if is_root(tag) && is_module(tag) => Some(Chunked::of(self, bytes)?.into_value()?),
@@ -188,6 +198,12 @@ impl Reader {
         if !is_module(tag) {
             return Large::of(self, tag, root)?.pack(limit);
         }
+        if let Some((id, totals)) = Totals::of_record(tag, root) {
+            if Json::record_length(totals.length) > limit {
+                return Err(too_long(ValueType::Module(ModuleType::of::<Json>()), limit));
+            }
+            return Ok(self.document(id, totals)?.map(|text| Json::record(&text)));
+        }
         let chunked = Chunked::of(self, root.to_vec())?;
         match chunked.header() {
             it if root.len() + it.body_length <= limit => chunked.pack().map(Some),
@@ -195,10 +211,32 @@ impl Reader {
         }
     }
 
+    /// The text of a JSON document. `None` if a node was skipped: the others form no document.
+    fn document(&self, id: CollectionId, totals: Totals) -> io::Result<Option<Vec<u8>>> {
+        let mut nodes = Gathered::new(totals);
+        for node in self.elements(Gathered::keys(id)) {
+            nodes.add(node?.borrowed());
+        }
+        match nodes.text() {
+            Err(_) if self.unreadable.as_ref().is_some_and(|it| !it.borrow().is_empty()) => {
+                Ok(None)
+            }
+            text => text.map(Some).map_err(|_| malformed()),
+        }
+    }
+
     fn elements(&self, range: Range<Vec<u8>>) -> impl Iterator<Item = io::Result<Element>> {
-        let entries = self.elements.as_ref().map(|elements| self.snapshot.range(elements, range));
+        self.with_arrivals(range).map(|found| found.map(|(element, _)| element))
+    }
+
+    fn with_arrivals(
+        &self,
+        range: Range<Vec<u8>>,
+    ) -> impl Iterator<Item = io::Result<(Element, Arrival)>> {
+        let entries =
+            self.elements.as_ref().map(|it| blocks::elements_in(&self.snapshot, it, range));
         entries.into_iter().flatten().filter_map(|entry| match (entry, &self.unreadable) {
-            (Ok(Entry { key, value, .. }), _) => Some(Ok(Element { key, value })),
+            (Ok(found), _) => Some(found.ok_or_else(malformed)),
             (Err(error), Some(skipped))
                 if error.is_corruption() || matches!(error, Error::Io { .. }) =>
             {

@@ -6,11 +6,12 @@
 use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{CollectionId, ElementRef, Part, name, owner, root, split_deadline};
-use crate::chunks;
+use super::{CollectionId, Element, ElementRef, Part, name, owner, root, split_deadline};
+use crate::json::tree::{Gathered, Totals};
 use crate::module::{Header, chunk_start};
 use crate::stream::StreamTally;
 use crate::types::ValueType;
+use crate::{blocks, chunks};
 
 /// The first thing that is wrong with a collection, as a clause for a message.
 pub type Contradiction = &'static str;
@@ -59,7 +60,9 @@ pub fn contradiction(
         return Ok(Some("its elements do not name this key as their owner"));
     }
     let mut tally = Tally::new(value_type, now);
-    if let ValueType::Module(_) = value_type {
+    if let Some((_, totals)) = Totals::of_record(record.tag, &record.value) {
+        tally.document = Some(Gathered::new(totals));
+    } else if let ValueType::Module(_) = value_type {
         let Some(header) = Header::of_root(&record.value).filter(|it| it.is_valid()) else {
             return Ok(Some("its root is malformed"));
         };
@@ -67,19 +70,41 @@ pub fn contradiction(
         (tally.lasting, tally.body_length) = (1, header.body_length);
     }
     let mut range = elements.range(id.end(Part::Owner)..id.end_of_all());
+    let mut last = owner_key;
     while let Some(entry) = range.next_ref()? {
-        let element = ElementRef { key: entry.key, value: entry.value };
-        if let Err(contradiction) = tally.add(element) {
-            return Ok(Some(contradiction));
+        let Some(all) = unpack(entry.key, entry.tag, entry.value) else {
+            return Ok(Some("it has a malformed block"));
+        };
+        if *entry.key <= *last || *entry.key > *all[0].key {
+            return Ok(Some("its blocks overlap"));
         }
-        if element.is_in(Part::Expiring)
-            && tally.live(element.value).is_some()
-            && elements.contains(id.key(Part::Names, element.suffix()))?
-        {
-            return Ok(Some("it has a field with and without a deadline"));
+        for element in all {
+            let order = require(last < element.key, "its elements are not in order");
+            if let Err(contradiction) = order.and_then(|()| tally.add(element.borrowed())) {
+                return Ok(Some(contradiction));
+            }
+            if element.is_in(Part::Expiring)
+                && tally.live(&element.value).is_some()
+                && has(elements, &id.key(Part::Names, element.suffix()))?
+            {
+                return Ok(Some("it has a field with and without a deadline"));
+            }
+            last = element.key;
         }
     }
     Ok(tally.finish(root::end(&record.value)).err())
+}
+
+fn unpack(key: &[u8], tag: aryavarth::ValueTag, value: &[u8]) -> Option<Vec<Element>> {
+    let mut all = Vec::new();
+    blocks::each_element(ElementRef { key, value }, tag, |it, _| all.push(it.to_element()))?;
+    Some(all)
+}
+
+/// Whether an element has this key.
+fn has(elements: &Keyspace, key: &[u8]) -> aryavarth::Result<bool> {
+    let all = elements.last_in(..=key)?.and_then(|it| unpack(&it.key, it.tag, &it.value));
+    Ok(all.is_some_and(|all| all.iter().any(|element| element.key == key)))
 }
 
 /// What is known of the elements so far.
@@ -95,12 +120,23 @@ struct Tally {
     stream: StreamTally,
     /// Of a value of a module type, or of a string so far.
     body_length: usize,
+    /// The nodes of a JSON document refer to each other, so all are kept.
+    document: Option<Gathered>,
 }
 
 impl Tally {
     fn new(value_type: ValueType, now: UnixMillis) -> Tally {
         let (index, stream) = Default::default();
-        Tally { value_type, now, lasting: 0, last_deadline: None, index, stream, body_length: 0 }
+        Tally {
+            value_type,
+            now,
+            lasting: 0,
+            last_deadline: None,
+            index,
+            stream,
+            body_length: 0,
+            document: None,
+        }
     }
 
     /// The deadline with which `bytes` begin, unless it has passed. The records of expired fields are
@@ -138,6 +174,9 @@ impl Tally {
             }
             ValueType::SortedSet if element.is_in(Part::Scores) => self.index.subtract(&[suffix]),
             ValueType::Stream if element.is_in(Part::Stream) => self.stream.add(suffix, value)?,
+            ValueType::Module(_) if element.is_in(Part::Nodes) => {
+                self.document.as_mut().ok_or("it has an element of another type")?.add(element);
+            }
             ValueType::Module(_) if element.is_in(Part::Body) => {
                 require(
                     chunk_start(element) < Some(self.body_length),
@@ -152,6 +191,9 @@ impl Tally {
 
     /// `end` is the time at which the root says that the last field expires.
     fn finish(self, end: Option<UnixMillis>) -> Result<(), Contradiction> {
+        if let Some(mut document) = self.document {
+            return document.check();
+        }
         let indexes = match self.value_type {
             ValueType::Hash => "its fields and its index of deadlines differ",
             _ => "its members and its index of scores differ",
@@ -194,7 +236,7 @@ mod tests {
             collection.scatter(&mut |part, suffix, value| {
                 elements.set(id.key(part, suffix), value).unwrap();
             });
-            store.set("key", id.root_until(collection.end())).unwrap();
+            store.set("key", id.root_until(collection.end(), None)).unwrap();
             let mut root = store.get_entry("key").unwrap().unwrap();
             root.tag = C::TYPE.root_tag();
             Stored { elements, id, root }

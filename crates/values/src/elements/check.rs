@@ -4,7 +4,7 @@ use super::{
     ElementRef, HASH_LENGTH, Part, name, name_suffix, position, read_owner, score_and_member,
     split_deadline,
 };
-use crate::{chunks, module, stream};
+use crate::{chunks, json, module, stream};
 
 impl ElementRef<'_> {
     /// Whether commands could have stored this element. Other elements of the collection may
@@ -29,6 +29,8 @@ impl ElementRef<'_> {
             chunks::first(self, 0).is_some()
         } else if is_in(Part::Body) {
             module::chunk_start(self).is_some()
+        } else if is_in(Part::Nodes) {
+            json::tree::is_valid_element(suffix, value)
         } else if is_in(Part::Stream) {
             stream::is_valid_element(suffix, value)
         } else {

@@ -3,6 +3,7 @@
 //! ```text
 //!  form = 1 │ slot tag │ number u64
 //!  form = 2 │ slot tag │ number u64 │ end u64 │ deadline u64     a hash whose fields all expire
+//!  form = 5, 6: as 1 and 2, followed by encoding u8 │ last arrival u16, see `compact`
 //!  form ≥ 8 │ slot tag │ number u64 │ …                          the module type with this number
 //! ```
 //!
@@ -12,11 +13,13 @@
 
 use aryavarth::{UnixMillis, ValueTag};
 
-use super::CollectionId;
+use super::{CollectionId, Compact};
 use crate::types::{ModuleType, is_root};
 
 const FORM: u8 = 1;
 const EXPIRING_FORM: u8 = 2;
+const COMPACT_FORM: u8 = 5;
+const COMPACT_EXPIRING_FORM: u8 = 6;
 /// Length of the first form.
 pub(crate) const LENGTH: usize = 1 + 2 + 8;
 /// Length of the second form.
@@ -40,8 +43,13 @@ impl CollectionId {
     }
 
     /// The [expiring root](CollectionId::expiring_root) if there is an `end`, otherwise the plain one.
-    pub fn root_until(self, end: Option<UnixMillis>) -> Vec<u8> {
-        end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end))
+    pub fn root_until(self, end: Option<UnixMillis>, compact: Option<Compact>) -> Vec<u8> {
+        let mut root = end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end));
+        if let Some(compact) = compact {
+            root[0] = if end.is_some() { COMPACT_EXPIRING_FORM } else { COMPACT_FORM };
+            root.extend(compact.encode());
+        }
+        root
     }
 
     /// The root of a value of a [module type](crate::module) with this encoded header.
@@ -65,6 +73,8 @@ impl CollectionId {
         let length = match form {
             FORM => LENGTH,
             EXPIRING_FORM => EXPIRING_LENGTH,
+            COMPACT_FORM => compact(root).map(|_| LENGTH + Compact::LENGTH)?,
+            COMPACT_EXPIRING_FORM => compact(root).map(|_| EXPIRING_LENGTH + Compact::LENGTH)?,
             ModuleType::FIRST_NUMBER.. => root.len(),
             _ => return None,
         };
@@ -81,8 +91,8 @@ impl CollectionId {
 
 /// When the last field of a hash expires, if all fields do, and the deadline of its key.
 fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
-    root.first().filter(|form| **form == EXPIRING_FORM)?;
-    let root: &[u8; EXPIRING_LENGTH] = root.try_into().ok()?;
+    root.first().filter(|form| matches!(**form, EXPIRING_FORM | COMPACT_EXPIRING_FORM))?;
+    let root: &[u8; EXPIRING_LENGTH] = root.first_chunk()?;
     let (end, deadline) = root[LENGTH..].split_first_chunk()?;
     let deadline = u64::from_be_bytes(deadline.try_into().ok()?);
     let end = UnixMillis(u64::from_be_bytes(*end));
@@ -92,6 +102,13 @@ fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
 /// When the last field of a hash expires, if all fields do.
 pub fn end(root: &[u8]) -> Option<UnixMillis> {
     deadlines(root).map(|(end, _)| end)
+}
+
+/// `None` unless Redis would store the collection in one piece.
+#[inline]
+pub fn compact(root: &[u8]) -> Option<Compact> {
+    root.first().filter(|form| matches!(**form, COMPACT_FORM | COMPACT_EXPIRING_FORM))?;
+    Compact::decode(*root.last_chunk()?)
 }
 
 /// The deadline of the key with this root, whose record expires at `expires_at`.
@@ -107,7 +124,7 @@ pub fn with_key_deadline(
 ) -> Option<(Vec<u8>, UnixMillis)> {
     let end = end(root)?;
     let number = key_deadline.map_or(0, |at| at.0);
-    let bytes = [&root[..LENGTH + 8], &number.to_be_bytes()].concat();
+    let bytes = [&root[..LENGTH + 8], &number.to_be_bytes(), &root[EXPIRING_LENGTH..]].concat();
     Some((bytes, key_deadline.map_or(end, |at| at.min(end))))
 }
 
@@ -128,13 +145,13 @@ mod tests {
             let deadline = deadline.map(UnixMillis);
             let (root, at) = with_key_deadline(&expiring, deadline).unwrap();
             assert_eq!((at, key_deadline(&root, Some(at))), (UnixMillis(expires_at), deadline));
-            let other = id.renumbered(1);
+            let other = id.moved_beside(b"other");
             let copy = other.root_like(&root);
             assert_eq!(CollectionId::of_root(&root), Some(id));
             assert_eq!(CollectionId::of_root(&copy), Some(other));
             assert_eq!((end(&copy), key_deadline(&copy, None)), (end(&root), deadline));
         }
-        assert_eq!(id.renumbered(1).root_like(&lasting), id.renumbered(1).root());
+        assert_eq!(id.moved_beside(b"other").root_like(&lasting), id.moved_beside(b"other").root());
     }
 
     #[test]

@@ -7,6 +7,8 @@ mod packed;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashSet;
+
 use aryavarth::UnixMillis;
 
 pub use self::packed::{Field, Fields, field_deadlines, key_deadline, with_key_deadline};
@@ -15,14 +17,13 @@ use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, with_deadli
 use super::rdb::{self, Object};
 use super::table::{Span, Table};
 use super::types::{Collection, Exchange, Named, ValueType};
+use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// The latest deadline of a field in Redis, in milliseconds since 1970.
 pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
 
 /// Maximum number of fields of a listpack: `hash-max-listpack-entries` of Redis.
-const MAX_LISTPACK_FIELDS: usize = 512;
-/// Maximum length of its names and values, in bytes: `hash-max-listpack-value`.
-const MAX_LISTPACK_TEXT: usize = 64;
+const MAX_LISTPACK_FIELDS: usize = Compact::capacity(ValueType::Hash, CompactEncoding::Listpack);
 
 /// How Redis would store a hash. It never returns to a smaller encoding. The numbers are in the
 /// log.
@@ -151,9 +152,29 @@ impl Collection for Hash {
         last.filter(|at| at.0 > 0)
     }
 
+    fn compact(&self) -> Option<Compact> {
+        match self.encoding {
+            Encoding::Listpack => Compact::new(CompactEncoding::Listpack, self.fields.len()),
+            // A field that expires has two elements.
+            Encoding::ExpiringListpack => {
+                Compact::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
+            }
+            Encoding::Hashtable => None,
+        }
+    }
+
+    fn into_compact(self, encoding: CompactEncoding) -> Hash {
+        match encoding {
+            CompactEncoding::ExpiringListpack => {
+                Hash { encoding: Encoding::ExpiringListpack, ..self }
+            }
+            _ => Hash { encoding: Encoding::Listpack, ..self },
+        }
+    }
+
     fn scatter(&self, put: &mut Put<'_>) -> Scattered {
         let is_possible = |field: Field<'_>| field.name.len() <= MAX_NAME;
-        if self.encoding != Encoding::Hashtable || !self.fields().all(is_possible) {
+        if !self.fields().all(is_possible) {
             return Scattered::No;
         }
         for Field { name, value, deadline } in self.fields() {
@@ -208,7 +229,9 @@ impl Named for Hash {
     }
 
     fn replace(&mut self, names: &[&[u8]], new: &Hash) {
-        self.remove_named(names);
+        // The fields that remain keep their places.
+        let kept: HashSet<&[u8]> = new.fields().map(|field| field.name).collect();
+        names.iter().filter(|name| !kept.contains(*name)).for_each(|name| _ = self.remove(name));
         new.fields().for_each(|field| _ = self.set(field.name, field.value, field.deadline));
     }
 }

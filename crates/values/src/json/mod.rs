@@ -1,10 +1,12 @@
 //! JSON documents. The state is the compact text, so a read of the whole document parses nothing.
+//! A large document is stored as a [`tree`].
 //!
 //! In an RDB file, version 3 is one string with the text, and version 4 one string with CBOR.
 
 mod compact;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 mod typed_array;
 
 use aryavarth::ValueTag;
@@ -22,9 +24,13 @@ const TEXT_OF_CBOR_BYTE: usize = 10;
 pub struct Json(pub Vec<u8>);
 
 impl Json {
-    /// The length of the record with this text. Its header is the type, and an empty body.
-    pub fn record_length(text: &[u8]) -> usize {
-        2 + text.len()
+    /// The record with this text. Its header is the type, and an empty body.
+    pub fn record(text: &[u8]) -> Vec<u8> {
+        [&[Json::INFO.number, 0], text].concat()
+    }
+
+    pub fn record_length(text_length: usize) -> usize {
+        2 + text_length
     }
 }
 
@@ -67,7 +73,7 @@ impl DataType for Json {
     }
 }
 
-/// The compact text, if this record of the store is a document.
+/// The compact text, if this record of the store is a whole document.
 pub fn text_of(tag: ValueTag, value: &[u8]) -> Option<&[u8]> {
     if !is_module(tag) || is_root(tag) || value.first() != Some(&Json::INFO.number) {
         return None;

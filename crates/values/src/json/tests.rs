@@ -27,7 +27,8 @@ fn a_record_shows_its_text() {
     let value = ModuleValue::new(ModuleType::of::<Json>(), b"[1]".to_vec(), Vec::new()).unwrap();
     let (tag, packed) = types::pack(Object::Module(value)).unwrap();
     assert_eq!(text_of(tag, &packed), Some(&b"[1]"[..]));
-    assert_eq!(packed.len(), Json::record_length(b"[1]"));
+    assert_eq!(packed.len(), Json::record_length(3));
+    assert_eq!(packed, Json::record(b"[1]"));
     assert_eq!(text_of(ValueTag::PLAIN, &packed), None);
     assert_eq!(text_of(tag, b"\x08\x00[1]"), None);
 }

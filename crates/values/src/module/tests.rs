@@ -79,7 +79,7 @@ fn zeros_take_no_chunks_but_count_for_maxmemory() {
     assert_eq!((chunks.len(), CollectionId::of_record(root_tag, &root)), (2, Some(id)));
     assert!(chunks.iter().all(|chunk| chunk.borrowed().is_valid()));
     assert_eq!(footprint::key(b"k", root_tag, Measured::of(&root)), 17 + 4 + 9002);
-    let copy = id.renumbered(1).root_like(&root);
+    let copy = id.moved_beside(b"other").root_like(&root);
     assert_eq!(Header::of_root(&copy).unwrap().gather(chunks.into_iter()), Some(packed));
 }
 

@@ -21,13 +21,12 @@ use super::packing::write_number;
 use super::rdb::Object;
 use super::table::{Span, Table};
 use super::types::{Collection, Exchange, Named, ValueType};
+use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members of an intset: `set-max-intset-entries` of Redis.
-const MAX_INTSET_MEMBERS: usize = 512;
+const MAX_INTSET_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Intset);
 /// Maximum number of members of a listpack: `set-max-listpack-entries`.
-const MAX_LISTPACK_MEMBERS: usize = 128;
-/// Maximum length of a member of a listpack, in bytes: `set-max-listpack-value`.
-const MAX_LISTPACK_TEXT: usize = 64;
+const MAX_LISTPACK_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Listpack);
 
 /// How Redis would store a set. It never returns to a smaller encoding. The numbers are in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -172,12 +171,29 @@ impl Collection for Set {
         Set::is_empty(self)
     }
 
+    fn compact(&self) -> Option<Compact> {
+        match self.encoding {
+            Encoding::Intset => Compact::new(CompactEncoding::Intset, 0),
+            Encoding::Listpack => Compact::new(CompactEncoding::Listpack, self.len()),
+            Encoding::Hashtable => None,
+        }
+    }
+
+    fn into_compact(self, encoding: CompactEncoding) -> Set {
+        if encoding != CompactEncoding::Intset {
+            return Set { encoding: Encoding::Listpack, ..self };
+        }
+        let mut integers = Set::default();
+        self.iter().for_each(|member| _ = integers.add(member.as_bytes()));
+        integers
+    }
+
     fn scatter(&self, put: &mut Put<'_>) -> Scattered {
         let is_short = |(member, ()): (&[u8], ())| member.len() <= MAX_NAME;
-        if self.encoding != Encoding::Hashtable || !self.strings.iter().all(is_short) {
+        if !self.strings.iter().all(is_short) {
             return Scattered::No;
         }
-        let members = self.strings.iter().map(|(member, ())| elements::name_suffix(member));
+        let members = self.iter().map(|member| elements::name_suffix(member.as_bytes()));
         members.for_each(|member| put(Part::Names, &member, &[]));
         Scattered::Yes
     }
@@ -213,7 +229,9 @@ impl Named for Set {
     }
 
     fn replace(&mut self, names: &[&[u8]], new: &Set) {
-        self.remove_named(names);
+        // The members that remain keep their places.
+        let mut kept = new.clone();
+        names.iter().filter(|name| !kept.contains(name)).for_each(|name| _ = self.remove(name));
         new.iter().for_each(|member| _ = self.add(member.as_bytes()));
     }
 }

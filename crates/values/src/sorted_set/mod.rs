@@ -25,11 +25,11 @@ pub use self::packed::Entries;
 use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, pack_score, score_suffix};
 use super::rdb::Object;
 use super::types::{Collection, Exchange, Named, ValueType};
+use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members of a listpack: `zset-max-listpack-entries` of Redis.
-const MAX_LISTPACK_MEMBERS: usize = 128;
-/// Maximum length of a member of a listpack, in bytes: `zset-max-listpack-value`.
-const MAX_LISTPACK_TEXT: usize = 64;
+const MAX_LISTPACK_MEMBERS: usize =
+    Compact::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
 
 /// A sorted set.
 #[derive(Clone, Debug, Default)]
@@ -328,8 +328,16 @@ impl Collection for SortedSet {
         self.entries.is_empty()
     }
 
+    fn compact(&self) -> Option<Compact> {
+        Compact::new(CompactEncoding::Listpack, 0).filter(|_| !self.is_skiplist)
+    }
+
+    fn into_compact(self, _: CompactEncoding) -> SortedSet {
+        SortedSet { is_skiplist: false, ..self }
+    }
+
     fn scatter(&self, put: &mut Put<'_>) -> Scattered {
-        if !self.is_skiplist || !self.iter().all(|(member, _)| member.len() <= MAX_NAME) {
+        if !self.iter().all(|(member, _)| member.len() <= MAX_NAME) {
             return Scattered::No;
         }
         for (member, score) in self.iter() {

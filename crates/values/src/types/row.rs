@@ -2,7 +2,7 @@
 
 use super::value_type::{ModuleType, ValueType};
 use super::{Collection, Division, Exchange, expiring_hash};
-use crate::elements::{Element, MainParts, Put};
+use crate::elements::{CompactEncoding, Element, MainParts, Put};
 use crate::module::{DataType, Loader};
 use crate::rdb::{self, ModuleField, ModuleReader, Object};
 
@@ -67,8 +67,10 @@ pub(super) struct CollectionFunctions {
     pub unpack: fn(&[u8]) -> Option<Object>,
     pub pack: fn(Object) -> Option<Vec<u8>>,
     pub parts: MainParts,
-    pub gather: fn(&mut dyn Iterator<Item = Element>) -> Option<Vec<u8>>,
+    pub gather: Gather,
 }
+
+type Gather = fn(&mut dyn Iterator<Item = Element>, Option<CompactEncoding>) -> Option<Vec<u8>>;
 
 /// The functions of [`DataType`], on an encoded state.
 pub(crate) struct ModuleFunctions {
@@ -93,10 +95,7 @@ impl Row {
                 C::decode(bytes)
                     .is_some_and(|value| value.is_valid() && is_canonical(&value, bytes))
             },
-            scatter: |bytes, put| {
-                let value = C::decode(bytes)?;
-                Some(Division::new(value.scatter(put), value.end()))
-            },
+            scatter: |bytes, put| Some(Division::of(&C::decode(bytes)?, put)),
             unpack: |bytes| C::decode(bytes).map(C::into_object),
             pack: |object| {
                 let mut bytes = Vec::new();
@@ -104,9 +103,9 @@ impl Row {
                 Some(bytes)
             },
             parts: MainParts { main: C::MAIN, last: C::LAST },
-            gather: |elements| {
+            gather: |elements, encoding| {
                 let mut bytes = Vec::new();
-                C::gather(elements)?.encode(&mut bytes);
+                encoding.into_iter().fold(C::gather(elements)?, C::into_compact).encode(&mut bytes);
                 Some(bytes)
             },
         });

@@ -1,231 +1,256 @@
-//! The uncommitted changes of elements in the order of their keys, for ranges and ranks.
-//!
-//! ```text
-//!  batch       7        8        9, the open one
-//!  changes     +b -e    +d -b    +f -d
-//!  elements    a b c    a c d    a c f
-//!                       ▲        ▲
-//!                       │        what a command sees
-//!                       what the store has, if it has applied batch 8
-//! ```
-//!
-//! To count elements, a command needs to know which changes the store has applied already. The
-//! store applies batches as a whole, and in order. So one search for an element that only batch 8
-//! has added shows whether batch 8 is applied, and if so, batch 7 is, too.
+//! The uncommitted records of each collection, in the order of their keys.
 //!
 //! # Invariants
-//! - `changes` contains exactly the elements that the open batch and the batches in flight change.
+//! - Once a collection is sorted, each record that the open batch or a batch in flight changes is either
+//!   in `set` or in `removed`, with its newest change.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use aryavarth::{Effect, Operation, OrderedView, WriteBatch};
-use aryavarth_values::list::End;
+use aryavarth::{Effect, Operation, ValueTag, WriteBatch};
+use aryavarth_values::elements::CollectionId;
 
-use super::KEYSPACE;
-use crate::BatchNumber;
-use crate::overlay::Overlay;
+use super::{ById, KEYSPACE};
+use crate::{BatchId, BatchNumber, InFlight, State};
 
-/// Stands for no batch. The first one has number 1.
-const NONE: BatchNumber = BatchNumber(0);
+/// Number of collections for which an empty order has room.
+const KEPT: usize = 56;
 
-/// The uncommitted changes of elements in the order of their keys.
+/// A batch, and the number of an operation in it.
+type Place = (BatchNumber, usize);
+type Keys = BTreeMap<Box<[u8]>, Change>;
+
+#[derive(Debug, Default)]
+pub(super) struct RecordOrder(ById<Collection>);
+
+#[derive(Debug, Default)]
+struct Collection {
+    set: Keys,
+    /// Apart from `set`, so that a search need not pass all that was popped from a queue.
+    removed: Keys,
+    /// All operations on the collection, the oldest one first.
+    places: VecDeque<Place>,
+    /// Number of the first `places` that `set` and `removed` reflect.
+    sorted: usize,
+    /// No record in `set` has more elements.
+    widest: u64,
+}
+
 #[derive(Debug)]
-pub struct ElementOrder {
-    changes: BTreeMap<Box<[u8]>, Change>,
-    /// The store has applied this batch, and all before it.
-    applied: BatchNumber,
-    /// The open batch, which the store has not applied.
-    pub(super) open: BatchNumber,
-    /// Whether a command has used the order since the last batch completed.
-    pub(super) is_used: bool,
-}
-
-/// The uncommitted changes of one element.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Change {
-    /// The newest batch that changes the element.
-    batch: BatchNumber,
-    /// Whether the element exists after all changes.
-    exists: bool,
-    /// The batches that add or remove the element, the older one first. `None` if they are unknown,
-    /// or if there are more than two.
-    toggles: Option<[BatchNumber; 2]>,
+    place: Place,
+    /// A version of the store, and the number of elements that the record has in it.
+    stored: Cell<Option<(u64, u8)>>,
 }
 
-impl ElementOrder {
-    /// An order without changes. The store has applied all batches up to `applied`.
-    pub(super) fn after(applied: BatchNumber) -> ElementOrder {
-        ElementOrder { changes: BTreeMap::new(), applied, open: applied.next(), is_used: false }
+fn elements(effect: Effect<'_>) -> u64 {
+    match effect {
+        Effect::Set { value: [count, ..], tag: ValueTag::BLOCK, .. } => (*count).into(),
+        effect => (effect != Effect::Remove).into(),
+    }
+}
+
+impl Collection {
+    fn insert(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
+        let Collection { set, removed, .. } = self;
+        let (to, from) = if effect == Effect::Remove { (removed, set) } else { (set, removed) };
+        from.remove(key);
+        to.insert(key.into(), Change { place, stored: Cell::new(None) });
+    }
+}
+
+/// The batches in flight, and the open one.
+#[derive(Clone, Copy)]
+pub(super) struct Batches<'b>(pub &'b VecDeque<InFlight>, pub &'b WriteBatch);
+
+impl<'b> Batches<'b> {
+    #[inline]
+    fn operation(self, (number, at): Place) -> Operation<'b> {
+        let Batches(in_flight, open) = self;
+        let batch = in_flight.get(in_flight.partition_point(|it| it.proposed.number < number));
+        batch.map_or(open, |it| &it.proposed.batch).operation(at)
+    }
+}
+
+impl RecordOrder {
+    /// Adds a change of the newest batch. It may have replaced one at the same place.
+    pub fn add(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
+        let Some(id) = CollectionId::of_element(key) else { return };
+        let collection = self.0.entry(id).or_default();
+        collection.widest = elements(effect).max(collection.widest);
+        if collection.places.back().is_none_or(|last| *last < place) {
+            collection.places.push_back(place);
+        } else if collection.places.get(collection.sorted).is_none_or(|first| place < *first)
+            && (effect == Effect::Remove || !collection.removed.is_empty())
+        {
+            // A removal may have replaced a value, or the other way around.
+            collection.insert(place, key, effect);
+        }
     }
 
-    /// Adds a change of the newest batch. `existed` is whether the element existed before, if that
-    /// is known.
-    pub(super) fn add(
-        &mut self,
-        batch: BatchNumber,
-        key: &[u8],
-        existed: Option<bool>,
-        exists: bool,
-    ) {
-        let Some(change) = self.changes.get_mut(key) else {
-            let toggled = |existed| if existed == exists { NONE } else { batch };
-            let toggles = existed.map(|existed| [NONE, toggled(existed)]);
-            self.changes.insert(key.into(), Change { batch, exists, toggles });
-            return;
-        };
-        if change.exists != exists {
-            change.toggles = match change.toggles {
-                // Together, the changes of the batch neither add nor remove the element.
-                Some([older, newer]) if newer == batch => Some([NONE, older]),
-                Some([older, newer]) if older <= self.applied => Some([newer, batch]),
-                _ => None,
+    /// Sorts the latest changes of a collection. Most collections are not read again before these are
+    /// committed. Returns whether it has any changes.
+    pub fn sort(&mut self, id: CollectionId, batches: Batches<'_>) -> bool {
+        let Some(collection) = self.0.get_mut(&id) else { return false };
+        while let Some(&place) = collection.places.get(collection.sorted) {
+            let Operation { key, effect, .. } = batches.operation(place);
+            collection.insert(place, key, effect);
+            collection.sorted += 1;
+        }
+        true
+    }
+
+    /// Keeps the memory of a small table for the next batch.
+    pub fn clear(&mut self) {
+        self.0.clear();
+        self.0.shrink_to(KEPT);
+    }
+
+    /// Adds the changes of a batch that is newer than all others.
+    pub fn add_all(&mut self, number: BatchNumber, batch: &WriteBatch) {
+        for (at, it) in batch.operations().enumerate().filter(|(_, it)| it.keyspace == KEYSPACE) {
+            self.add((number, at), it.key, it.effect);
+        }
+    }
+
+    /// Removes the changes of the oldest batch.
+    pub fn retire(&mut self, number: BatchNumber, batch: &WriteBatch) {
+        for Operation { key, .. } in batch.operations().filter(|it| it.keyspace == KEYSPACE) {
+            let Some(id) = CollectionId::of_element(key) else { continue };
+            let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
+                continue;
             };
-        }
-        (change.batch, change.exists) = (batch, exists);
-    }
-
-    /// Adds the changes of a batch that is newer than all others. `overlay` belongs to it.
-    pub(super) fn add_all(&mut self, number: BatchNumber, batch: &WriteBatch, overlay: &Overlay) {
-        for (place, Operation { keyspace, key, effect }) in batch.operations().enumerate() {
-            if keyspace == KEYSPACE {
-                self.add(number, key, overlay.existed(place), effect != Effect::Remove);
+            if places.back().is_none_or(|(newest, _)| *newest <= number) {
+                self.0.remove(&id);
+                continue;
+            }
+            if places.pop_front_if(|(oldest, _)| *oldest == number).is_some() {
+                *sorted = sorted.saturating_sub(1);
+            }
+            for keys in [set, removed] {
+                if keys.get(key).is_some_and(|change| change.place.0 == number) {
+                    keys.remove(key);
+                }
             }
         }
     }
 
-    /// Called when the store has applied a batch that changes the elements with these keys.
-    pub(super) fn retire<'k>(&mut self, batch: BatchNumber, keys: impl Iterator<Item = &'k [u8]>) {
-        self.applied = batch;
-        for key in keys {
-            if self.changes.get(key).is_some_and(|change| change.batch == batch) {
-                self.changes.remove(key);
-            }
-        }
+    pub fn of<'s>(&'s self, state: &'s State, id: CollectionId) -> Option<ChangedRecords<'s>> {
+        self.0.get(&id).map(|collection| ChangedRecords { state, collection })
     }
+}
 
-    /// The key of the first change in a range that is not empty, or of the last one.
-    pub fn next(&self, range: (Bound<&[u8]>, Bound<&[u8]>), end: End) -> Option<&[u8]> {
-        let mut changes = self.changes.range::<[u8], _>(range);
-        let next = if end == End::Left { changes.next() } else { changes.next_back() };
-        next.map(|(key, _)| &**key)
-    }
+/// The uncommitted records of one collection. A range excludes its second key, which must not be
+/// less than the first.
+#[derive(Clone, Copy)]
+pub struct ChangedRecords<'s> {
+    state: &'s State,
+    collection: &'s Collection,
+}
 
-    /// The keys in a range whose elements exist either now or in `view`, but not in both. Also
-    /// returns whether they exist now. The second key is excluded.
+/// The newest change of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangedRecord<'s> {
+    pub key: &'s [u8],
+    /// Empty after a removal.
+    pub value: &'s [u8],
+    pub is_block: bool,
+    /// Number of its elements.
+    pub elements: u64,
+    change: &'s Change,
+}
+
+impl ChangedRecord<'_> {
+    /// Number of elements that the record has in a version of the store. Caches the result of `count`.
     ///
     /// # Errors
-    /// If the store cannot be read.
-    pub fn differences(
+    /// That of `count`.
+    pub fn stored<E>(
         &self,
-        view: &OrderedView<'_>,
+        version: u64,
+        count: impl FnOnce() -> Result<u64, E>,
+    ) -> Result<u64, E> {
+        match self.change.stored.get() {
+            Some((known, stored)) if known == version => Ok(stored.into()),
+            _ => count().inspect(|stored| self.change.stored.set(Some((version, *stored as u8)))),
+        }
+    }
+}
+
+impl<'s> ChangedRecords<'s> {
+    #[inline]
+    fn operation(self, place: Place) -> Operation<'s> {
+        Batches(&self.state.in_flight, &self.state.open.batch).operation(place)
+    }
+
+    #[inline]
+    fn record(self, change: &'s Change) -> ChangedRecord<'s> {
+        let Operation { key, effect, .. } = self.operation(change.place);
+        let (value, is_block) = match effect {
+            Effect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
+            Effect::Remove => (&[][..], false),
+        };
+        ChangedRecord { key, value, is_block, elements: elements(effect), change }
+    }
+
+    /// The newest batch that changes the collection.
+    pub fn newest(self) -> Option<BatchId> {
+        self.collection.places.back().map(|(number, _)| self.state.id(*number))
+    }
+
+    pub fn has_removed(self) -> bool {
+        !self.collection.removed.is_empty()
+    }
+
+    pub fn is_removed(self, key: &[u8]) -> bool {
+        self.collection.removed.contains_key(key)
+    }
+
+    /// Whether the record is set or removed.
+    pub fn contains(self, key: &[u8]) -> bool {
+        self.collection.set.contains_key(key) || self.is_removed(key)
+    }
+
+    /// Of the records that are set, the one with the greatest key that is at most `key`.
+    pub fn floor(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
+        let last = self.collection.set.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        last.map(|(_, change)| self.record(change))
+    }
+
+    pub fn set_in(
+        self,
+        range: (&[u8], &[u8]),
+    ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
+        self.between(&self.collection.set, range)
+    }
+
+    pub fn removed_in(
+        self,
+        range: (&[u8], &[u8]),
+    ) -> impl Iterator<Item = ChangedRecord<'s>> + use<'s> {
+        self.between(&self.collection.removed, range)
+    }
+
+    fn between(
+        self,
+        keys: &'s Keys,
         (from, to): (&[u8], &[u8]),
-    ) -> aryavarth::Result<Vec<(&[u8], bool)>> {
-        let mut version = Version { applied: self.applied, missing: self.open };
-        let mut found = Vec::new();
-        let range = (Bound::Included(from), Bound::Excluded(to));
-        for (key, change) in self.changes.range::<[u8], _>(range) {
-            if version.has(view, key, change)? != change.exists {
-                found.push((&**key, change.exists));
-            }
-        }
-        Ok(found)
-    }
-}
-
-/// What is known of the batches that a version of the store contains.
-struct Version {
-    /// The version contains this batch, and all before it.
-    applied: BatchNumber,
-    /// The version does not contain this batch, nor any later one.
-    missing: BatchNumber,
-}
-
-impl Version {
-    /// Whether the version has a changed element. Searches for it only if that does not follow from
-    /// what is known.
-    fn has(
-        &mut self,
-        view: &OrderedView<'_>,
-        key: &[u8],
-        change: &Change,
-    ) -> aryavarth::Result<bool> {
-        let Some(toggles) = change.toggles else { return view.contains(key) };
-        let missing = toggles.iter().filter(|batch| **batch >= self.missing).count();
-        // Whether the version has the element if it contains all batches between the two known
-        // ones.
-        let expected = change.exists ^ (missing == 1);
-        let only = match toggles.map(|batch| batch > self.applied && batch < self.missing) {
-            [false, false] => return Ok(expected),
-            [true, false] => Some(toggles[0]),
-            [false, true] => Some(toggles[1]),
-            [true, true] => None,
-        };
-        let has = view.contains(key)?;
-        match only {
-            Some(batch) if has == expected => self.applied = batch,
-            Some(batch) => self.missing = batch,
-            None => {}
-        }
-        Ok(has)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use aryavarth::{Keyspace, KvStore};
-
-    use super::*;
-
-    const KEYS: [&[u8]; 2] = [b"a", b"z"];
-
-    /// Adds changes of the element `k`: the batch, and whether the element exists after it.
-    fn toggles(existed: Option<bool>, changes: &[(u64, bool)]) -> Option<[u64; 2]> {
-        let mut order = ElementOrder::after(BatchNumber(4));
-        for (batch, exists) in changes {
-            order.add(BatchNumber(*batch), b"k", existed, *exists);
-        }
-        let change = order.changes.values().next().unwrap();
-        assert_eq!(Some((change.batch.0, change.exists)), changes.last().copied());
-        change.toggles.map(|toggles| toggles.map(|batch| batch.0))
+    ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
+        keys.range::<[u8], _>((Included(from), Excluded(to))).map(move |(_, it)| self.record(it))
     }
 
-    #[test]
-    fn the_batches_that_add_or_remove_an_element_are_known() {
-        assert_eq!(toggles(Some(true), &[(5, true), (6, true)]), Some([0, 0]));
-        assert_eq!(toggles(Some(true), &[(5, true), (6, false)]), Some([0, 6]));
-        assert_eq!(toggles(Some(false), &[(5, true), (5, false), (6, false)]), Some([0, 0]));
-        assert_eq!(toggles(Some(false), &[(5, true), (6, false)]), Some([5, 6]));
-        assert_eq!(toggles(Some(false), &[(5, true), (6, false), (6, true)]), Some([0, 5]));
-        assert_eq!(toggles(Some(false), &[(5, true), (6, false), (7, true)]), None);
-        assert_eq!(toggles(None, &[(5, true)]), None);
+    /// Number of lots for a random choice. Each element of the records has exactly one of them.
+    pub fn lots(self) -> u64 {
+        self.collection.places.len() as u64 * self.collection.widest
     }
 
-    #[test]
-    fn one_search_decides_for_all_elements_of_a_batch() {
-        let store = KvStore::in_memory().unwrap();
-        let elements = store.keyspace("elements", Keyspace::ordered()).unwrap();
-        let mut order = ElementOrder::after(BatchNumber(4));
-        for (batch, key) in [(5, "b"), (5, "c"), (6, "d"), (7, "e")] {
-            order.add(BatchNumber(batch), key.as_bytes(), Some(false), true);
-        }
-        order.open = BatchNumber(7);
-        let missing = |order: &ElementOrder| {
-            let found = elements.in_order(|view| {
-                let found = order.differences(view, (KEYS[0], KEYS[1]))?;
-                assert!(found.iter().all(|(_, exists)| *exists));
-                Ok(found.iter().map(|(key, _)| char::from(key[0])).collect::<String>())
-            });
-            found.unwrap()
-        };
-        assert_eq!(missing(&order), "bcde");
-        // The store has `b`, from which follows that it also has `c`.
-        elements.set("b", "").unwrap();
-        assert_eq!(missing(&order), "de");
-        elements.set("d", "").unwrap();
-        assert_eq!(missing(&order), "e");
-        order.retire(BatchNumber(5), [&b"b"[..], b"c"].into_iter());
-        assert_eq!(missing(&order), "e");
-        assert_eq!(order.changes.len(), 2);
+    /// The record with the element that has this lot, and the number of the element in it.
+    pub fn with_lot(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
+        let Collection { set, places, widest, .. } = self.collection;
+        let (place, number) = (*places.get(lot.checked_div(*widest)? as usize)?, lot % widest);
+        let record =
+            self.record(set.get(self.operation(place).key).filter(|it| it.place == place)?);
+        (number < record.elements).then_some((record, number as usize))
     }
 }

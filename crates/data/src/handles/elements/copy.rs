@@ -1,8 +1,7 @@
 //! Copies all elements of a collection, in all its parts.
 
-use std::ops::Bound;
-
 use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_values::blocks::SortedPacker;
 use aryavarth_values::elements::{CollectionId, Part};
 use aryavarth_values::list::End;
 
@@ -13,10 +12,10 @@ use crate::handles::batch_limits::TOO_MUCH;
 impl Elements<'_, '_, '_> {
     /// Iterates over all elements but the owner.
     fn walk_parts(&mut self) -> Result<Walk, CommandError> {
-        let (owner, end) = (self.id.key(Part::Owner, &[]), self.id.end_of_all());
-        let length = self.count((&owner, &end))?;
+        let keys = self.id.end(Part::Owner)..self.id.end_of_all();
+        let length = self.count((&keys.start, &keys.end))?;
         self.cx.work().expect_elements(length)?;
-        Ok(Walk::new(self, (Bound::Excluded(owner), Bound::Excluded(end)), End::Left))
+        Ok(Walk::new(keys, End::Left))
     }
 
     /// Number of elements, and the length of their names and values in bytes.
@@ -40,14 +39,19 @@ impl Elements<'_, '_, '_> {
         }
         let (mut walk, mut bytes) = (self.walk_parts()?, 0);
         self.cx.work().finish_on_thread();
-        while let Some(element) = walk.next(self)? {
+        let mut packer = SortedPacker::default();
+        let mut key = Vec::new();
+        while let Some(copied) = walk.step(self)? {
+            let (element, arrival) = (copied.with_key(&mut key), copied.arrival());
             bytes += element.key.len() + element.value.len();
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }
             self.cx.charge_write(bytes)?;
-            self.cx.collections().write_ahead(&copy.key_of_copy(element.key), element.value)?;
+            self.cx.collections().write_ahead(|emit| {
+                packer.add(copy.key_of_copy(element.key), element.value, arrival, emit)
+            })?;
         }
-        Ok(())
+        self.cx.collections().write_ahead(|emit| packer.flush(emit))
     }
 }

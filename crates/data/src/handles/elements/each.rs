@@ -5,18 +5,15 @@
 
 use std::ops::Range;
 
-use aryavarth_values::elements::{
-    Element, ElementRef, Part, name, position_suffix, split_deadline, suffix,
-};
+use aryavarth::RangeEnd;
+use aryavarth_values::elements::{Element, Part, name, position_suffix, split_deadline, suffix};
 use aryavarth_values::list::End;
 
 use super::{Elements, Walk};
+use crate::blocks::{Copied, Stretch};
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
-
-/// Up to this many elements at an end of a collection are read from this end on and then reversed.
-/// That takes less time than a search for the inner one.
-const FEW: usize = 64;
+use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
 
 impl Elements<'_, '_, '_> {
     /// Calls `show` with the name and the value of each element of the main part. `length` is their
@@ -29,8 +26,8 @@ impl Elements<'_, '_, '_> {
         let walk = self.walk(self.parts.main, &[], None, End::Left);
         let mut walk = walk.expecting(length as usize);
         for _ in 0..length {
-            let element = walk.next(self)?.ok_or(MALFORMED)?;
-            show(name(element.suffix()), element.value);
+            let element = walk.step(self)?.ok_or(MALFORMED)?;
+            show(element.name(), element.value());
         }
         Ok(())
     }
@@ -69,33 +66,28 @@ impl Elements<'_, '_, '_> {
         part: Part,
         places: Range<usize>,
         first: End,
-        mut show: impl FnMut(ElementRef<'_>) -> CommandResult,
+        mut show: impl FnMut(Copied<'_>) -> CommandResult,
     ) -> CommandResult {
         if places.is_empty() {
             return Ok(());
         }
         self.cx.work().expect_elements(places.len() as u64)?;
-        let is_at_start = places.start == 0;
-        let is_at_end = places.end == self.len()? as usize;
-        let other = match first {
-            End::Left if is_at_end && !is_at_start => Some(End::Right),
-            End::Right if is_at_start && !is_at_end => Some(End::Left),
-            _ => None,
-        };
-        if let Some(other) = other.filter(|_| places.len() <= FEW) {
-            let mut walk = self.walk_places(part, &places, other)?;
-            let mut found = Vec::with_capacity(places.len());
-            for _ in places {
-                let element = walk.next(self)?.ok_or(MALFORMED)?;
-                found.push(element.to_element());
-            }
-            return found.iter().rev().try_for_each(|element| show(element.borrowed()));
-        }
         let mut walk = self.walk_places(part, &places, first)?;
         for _ in places {
-            show(walk.next(self)?.ok_or(MALFORMED)?)?;
+            show(walk.step(self)?.ok_or(MALFORMED)?)?;
         }
         Ok(())
+    }
+
+    /// The elements of a compact collection, in one stretch.
+    pub(in crate::handles) fn stretch(&mut self) -> Result<Stretch, CommandError> {
+        let (keys, mut stretch) = (self.id.range(self.parts), Stretch::default());
+        let wanted = self.stored_len()?.min(MAX_ELEMENTS_ON_WORKER as u64) as usize + 1;
+        self.cx.work().count_elements(wanted)?;
+        let has_more = self.in_blocks(|it| {
+            it.scan((&keys.start, &keys.end), RangeEnd::Start, wanted, &mut stretch)
+        })?;
+        if has_more { Err(MALFORMED) } else { Ok(stretch) }
     }
 
     /// Copies of the elements that [`each_at`](Elements::each_at) shows.
@@ -105,12 +97,12 @@ impl Elements<'_, '_, '_> {
         places: Range<usize>,
         first: End,
     ) -> Result<Vec<Element>, CommandError> {
-        let mut found = Vec::new();
-        self.each_at(part, places, first, |element| {
-            found.push(element.to_element());
-            Ok(())
-        })?;
-        Ok(found)
+        if places.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.cx.work().expect_elements(places.len() as u64)?;
+        let mut walk = self.walk_places(part, &places, first)?;
+        places.map(|_| walk.take(self)?.ok_or(MALFORMED)).collect()
     }
 
     /// Iterates over the elements of a list or a sorted set, beginning with the first or the last
@@ -136,7 +128,7 @@ impl Elements<'_, '_, '_> {
     pub fn at_end(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
         let (first, behind) = self.limits()?;
         let behind = behind.as_ref().map(<[u8; 8]>::as_slice);
-        self.walk(part, &first, behind, end).expecting(1).first(self)
+        self.walk(part, &first, behind, end).first(self)
     }
 
     /// A range that contains the suffixes of all elements of a list or a sorted set. The second one
@@ -148,7 +140,7 @@ impl Elements<'_, '_, '_> {
     }
 
     /// The suffix of the element of a part with this rank.
-    fn suffix_at(&mut self, part: Part, rank: usize) -> Result<Vec<u8>, CommandError> {
+    pub fn suffix_at(&mut self, part: Part, rank: usize) -> Result<Vec<u8>, CommandError> {
         let (from, to) = self.bounds(part);
         let key = self.keys_at((&from, &to), &[rank as u64])?.pop().ok_or(MALFORMED)?;
         Ok(suffix(&key).to_vec())

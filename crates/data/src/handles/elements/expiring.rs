@@ -10,8 +10,6 @@
 //! An expired field remains in the store until `server::expired_fields` removes it. So lengths and
 //! places count only later deadlines.
 
-use std::ops::Bound;
-
 use aryavarth::UnixMillis;
 use aryavarth_values::elements::{
     Element, ElementRef, Part, name, name_suffix, split_deadline, suffix,
@@ -32,21 +30,19 @@ impl Elements<'_, '_, '_> {
 
     /// Whether the collection may have fields that expire. Without a cached summary, each hash may.
     fn may_have_expiring(&mut self) -> bool {
+        if !self.can_expire() {
+            return false;
+        }
         let id = self.id;
         let cached = self.queue().and_then(|state| state.read_summary(id, |it| it.has_expiring));
-        cached.map_or(self.can_expire(), |(has_expiring, _)| has_expiring)
+        cached.and_then(|(_, batch)| batch).inspect(|batch| self.cx.depend_on(*batch));
+        cached.is_none_or(|(has_expiring, _)| has_expiring)
     }
 
-    /// Whether there are fields that expire. Also returns `true` if such a field was removed, but
-    /// the change is not committed yet: a reply based on `false` would have to wait for the change.
+    /// Whether there are fields that expire. A follower assumes that of each hash, as it caches nothing.
     pub(super) fn finds_expiring(&mut self) -> Result<bool, CommandError> {
-        if !self.can_expire() || self.queue().is_none() {
-            return Ok(self.can_expire());
-        }
-        let (from, to) = self.bounds(Part::Expiring);
-        let range = (Bound::Included(&*from), Bound::Excluded(&*to));
-        let is_changed = self.queue().and_then(|state| state.next_element(range, End::Left));
-        Ok(is_changed.is_some() || self.count((&from, &to))? > 0)
+        Ok(self.can_expire()
+            && (self.queue().is_none() || self.count_between(Part::Expiring, &[], None)? > 0))
     }
 
     /// The lowest suffix in [`Part::Deadlines`] of a field that has not expired.
@@ -132,9 +128,9 @@ impl Elements<'_, '_, '_> {
 
     /// Ranges that contain one key for each element that has not expired: the main part, and
     /// [`Part::Deadlines`] for the fields that expire.
-    pub(super) fn ranges(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(super) fn ranges(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut ranges = vec![self.bounds(self.parts.main)];
-        if self.can_expire() {
+        if self.may_have_expiring() {
             let next = self.id.key(Part::Deadlines, &self.next_deadline());
             ranges.push((next, self.id.end(Part::Deadlines)));
         }
@@ -166,7 +162,9 @@ impl Elements<'_, '_, '_> {
         let (mut found, mut places) = (Vec::with_capacity(places.len()), places.to_vec());
         // Each call of `keys_at` visits all uncommitted changes. So it gets at least as many
         // places.
-        let changes = self.queue().map_or(0, |state| state.uncommitted_len());
+        let id = self.id;
+        let changes =
+            self.queue().and_then(|it| it.changed_records(id)).map_or(0, |it| it.lots() as usize);
         for (from, to) in self.ranges() {
             let length = self.count((&from, &to))?;
             let behind = places.split_off(places.partition_point(|place| *place < length));

@@ -1,4 +1,4 @@
-//! A large list: each item has a record, whose key is its position.
+//! A large list: the key of each item is its position.
 //!
 //! ```text
 //!  … 2⁶³ - 2²⁰   2⁶³   2⁶³ + 2²⁰ …
@@ -23,7 +23,6 @@ pub(crate) fn position_of(item: &Element) -> Result<u64, CommandError> {
     position(item.suffix()).ok_or(MALFORMED)
 }
 
-/// A list with a record for each item.
 pub(crate) struct LargeList<'e, 'c, 's> {
     elements: Elements<'e, 'c, 's>,
 }
@@ -43,9 +42,10 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         if let Some(ends) = self.elements.ends()? {
             return Ok(ends);
         }
-        let mut outermost =
-            |end| position_of(&self.elements.outermost(Part::Items, end)?.ok_or(MALFORMED)?);
-        let ends = (outermost(End::Left)?, outermost(End::Right)?);
+        // By rank, because that copies no item.
+        let last = self.len()?.saturating_sub(1);
+        let mut at = |rank| position(&self.elements.suffix_at(Part::Items, rank)?).ok_or(MALFORMED);
+        let ends = (at(0)?, at(last)?);
         self.elements.cache_ends(Some(ends))?;
         Ok(ends)
     }
@@ -84,37 +84,18 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
 
     /// Up to `count` items at an end, the outermost first.
     pub fn outer(&mut self, end: End, count: usize) -> Result<Vec<Element>, CommandError> {
-        if count == 1 {
-            if let Some(item) = self.pushed_item(end)? {
-                return Ok(vec![item]);
-            }
-            if let Some(item) = self.elements.at_end(Part::Items, end)? {
-                return Ok(vec![item]);
-            }
+        if count == 1
+            && let Some(item) = self.elements.at_end(Part::Items, end)?
+        {
+            return Ok(vec![item]);
+        }
+        if count == 0 {
+            return Ok(Vec::new());
         }
         let length = self.len()?;
         let count = count.min(length);
         let places = if end == End::Left { 0..count } else { length - count..length };
         self.items(places, end)
-    }
-
-    /// The outermost item, if it is at the outermost position that a push could have given it.
-    fn pushed_item(&mut self, end: End) -> Result<Option<Element>, CommandError> {
-        let Some((first, last)) = self.elements.ends()? else { return Ok(None) };
-        let (expected, limit) = match end {
-            End::Left => (first.checked_next_multiple_of(SPACING), first),
-            End::Right => (Some(last / SPACING * SPACING), last),
-        };
-        let Some(expected) = expected.filter(|at| (first..=last).contains(at)) else {
-            return Ok(None);
-        };
-        // Only inserted items can be between the two positions.
-        if self.elements.may_have_inserted_items() {
-            return Ok(None);
-        }
-        let [key, limit] =
-            [expected, limit].map(|at| self.elements.key(Part::Items, &position_suffix(at)));
-        Ok(self.elements.value_at_end(&key, &limit, end)?.map(|value| Element { key, value }))
     }
 
     /// Removes `items`, which are the outermost ones at an end.
@@ -162,9 +143,9 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     ) -> Result<Vec<Element>, CommandError> {
         let (mut found, mut walk) = (Vec::new(), self.elements.walk(Part::Items, &[], None, end));
         while found.len() < most
-            && let Some(other) = walk.next(&mut self.elements)?
+            && let Some(other) = walk.step(&mut self.elements)?
         {
-            if other.value == item {
+            if other.value() == item {
                 found.push(other.to_element());
             }
         }
@@ -173,8 +154,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
 
     /// Removes items anywhere in the list.
     pub fn remove_items(&mut self, items: &[Element]) -> CommandResult {
-        items.iter().try_for_each(|item| self.elements.remove(Part::Items, item.suffix()))?;
-        self.elements.cache_ends(None)
+        items.iter().try_for_each(|item| self.elements.remove(Part::Items, item.suffix()))
     }
 
     /// Inserts an item next to `pivot`, if there is a position between the two neighbors.

@@ -6,6 +6,9 @@ use aryavarth_values::list::{End, Items};
 use crate::error::CommandError;
 use crate::handles::elements::Elements;
 
+/// Maximum number of items in the first read of a large list.
+const FIRST_READ: usize = 32;
+
 /// Which of the items that equal a value are wanted.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
@@ -34,11 +37,12 @@ impl Search {
         wanted: &[u8],
     ) -> Result<Vec<usize>, CommandError> {
         let length = list.len()? as usize;
-        let mut walk = list.walk(Part::Items, &[], None, self.from);
+        let mut walk =
+            list.walk(Part::Items, &[], None, self.from).expecting(self.compared.min(FIRST_READ));
         let (mut found, mut skipped) = (Vec::new(), 0);
         for distance in 0..self.compared.min(length) {
-            let Some(item) = walk.next(list)? else { break };
-            if item.value != wanted {
+            let Some(item) = walk.step(list)? else { break };
+            if item.value() != wanted {
                 continue;
             }
             if skipped < self.skipped {

@@ -232,7 +232,7 @@ impl Selections<'_, '_, '_> {
         // No element has a longer name.
         let Some(only) = only.filter(|name| name.len() <= MAX_NAME) else {
             let names: Vec<&[u8]> = names.collect();
-            let value = self.gather(root.id, Needed::Named(&names))?;
+            let value = self.gather(root, Needed::Named(&names))?;
             return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
         };
         let record = root.id.named_key(C::MAIN, only);
@@ -283,10 +283,10 @@ impl Selections<'_, '_, '_> {
             records::<C>(main_suffix, old, old_suffix.as_deref()),
             records::<C>(main_suffix, new, new_suffix.as_deref()),
         );
-        if self.has_room_for_difference(key, &difference)? {
-            return self.save_difference::<C>(key, root, &difference, event);
+        if self.can_save(key, root, &difference)? {
+            return self.save_difference::<C>(key, root, difference, event);
         }
-        // This writes the whole collection as one record, which may still fit.
+        // This writes the whole collection, which may still fit as one record.
         self.write_selection(key, &element.to_selection::<C>()?, event)
     }
 }

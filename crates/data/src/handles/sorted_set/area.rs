@@ -40,7 +40,7 @@ impl Points {
             Found::Missing => None,
             Found::Small(stored) => Some(Points { set: stored.value, large: None }),
             Found::Large(root) => {
-                let set = cx.selections().gather::<SortedSet>(root.id, Needed::Named(centers))?;
+                let set = cx.selections().gather::<SortedSet>(root, Needed::Named(centers))?;
                 Some(Points { set, large: Some(root.id) })
             }
         })

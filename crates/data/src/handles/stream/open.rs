@@ -18,6 +18,9 @@ use crate::handles::collections::{Found, MALFORMED};
 use crate::handles::difference::Difference;
 use crate::handles::elements::{Elements, Root};
 
+/// Number of removed elements from which the rest of a stream may be written instead.
+const MANY_REMOVALS: i64 = 1000;
+
 /// A stream that a command changes: [`load`](OpenStream::load), change `value`, then
 /// [`save`](OpenStream::save). The default is a new, empty stream.
 #[derive(Debug, Default)]
@@ -227,18 +230,24 @@ impl OpenStream {
         let event = event.map(|event| (KeyEvents::STREAM, event));
         if let Some(large) = &self.large {
             let id = large.id;
-            if let Some(new) = large.new_elements(&self.value) {
-                cx.selections().write_difference::<Stream<'static>>(
-                    key,
-                    id,
-                    &large.difference(&new),
-                )?;
-                cx.note_change(key, id, event);
-                return follow_split(&mut Elements::of_stream(cx, id), &new);
+            if let Some(new) = large.new_elements(&self.value)
+                && let difference = large.difference(&new)
+            {
+                // Only after many removals is the whole stream less than its changes.
+                if difference.growth(&[Part::Stream]) > -MANY_REMOVALS
+                    || cx.selections().has_room_for_difference(key, id, &difference)?
+                {
+                    cx.selections().write_difference::<Stream<'static>>(key, id, &difference)?;
+                    cx.note_change(key, id, event);
+                    return follow_split(&mut Elements::of_stream(cx, id), &new);
+                }
             }
-            // A name is too long for the key of an element.
-            let all = Elements::of_stream(cx, id).between(Part::Stream, &[], None)?;
-            all.into_iter().try_for_each(|element| self.insert(element))?;
+            // A name is too long for the key of an element, or the removals exceed a batch.
+            let mut elements = Elements::of_stream(cx, id);
+            let mut walk = elements.walk_all();
+            while let Some(element) = walk.step(&mut elements)? {
+                self.insert(element.to_element())?;
+            }
             self.value.join_pieces().ok_or(MALFORMED)?;
         }
         cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())

@@ -72,8 +72,11 @@ impl Segment {
     /// Whether the record at `offset` can be read without waiting for the device, as far as the
     /// operating system knows.
     pub fn is_resident(&self, guard: &Guard, offset: u64) -> bool {
+        self.is_cached(offset) || self.is_in_page_cache(guard, offset)
+    }
+
+    pub(super) fn is_cached(&self, offset: u64) -> bool {
         self.memory.cache().is_some_and(|cache| cache.contains(self.place(offset)))
-            || self.is_in_page_cache(guard, offset)
     }
 
     fn is_in_page_cache(&self, guard: &Guard, offset: u64) -> bool {

@@ -50,6 +50,14 @@ impl<'g> MappedRecords<'g> {
         }
     }
 
+    /// As [`prefetch`](MappedRecords::prefetch), for a longer record.
+    #[cfg(feature = "server")]
+    #[inline]
+    pub fn prefetch_block(&mut self, place: Location) {
+        let start = self.mapped(place).and_then(|it| it.bytes.get(place.offset() as usize..));
+        crate::cpu_cache::prefetch_block(start.unwrap_or_default());
+    }
+
     /// As [`prefetch`](MappedRecords::prefetch), for up to [`GROUP`] records. All addresses are
     /// computed first, so that the CPU translates many of them in parallel.
     pub fn prefetch_group(&mut self, places: &[Location]) {

@@ -2,12 +2,11 @@
 //! calls.
 
 use std::borrow::Cow;
-use std::cmp;
-use std::io;
+use std::{cmp, io};
 
 use super::Segment;
 use super::cached::Cached;
-use crate::cpu_cache::prefetch;
+use crate::cpu_cache::{PREFETCHED_BYTES, prefetch, prefetch_block};
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis};
@@ -18,6 +17,8 @@ use crate::record::{self, Header, Kind, Malformed, Record, Stored};
 
 /// Bytes of a record that are read before its length is known.
 const FIRST_FETCH: u64 = 512;
+/// Maximum length of a record that takes the fast path, in bytes.
+pub(super) const SHORT_RECORD: u64 = 1024;
 
 /// Longer records are read ahead as a whole, because a mapping loads them page by page.
 const LONG_RECORD: usize = 16 << 10;
@@ -132,7 +133,7 @@ impl Segment {
     }
 
     /// As [`record`](Segment::record), for most records. Returns `None` if the record is longer than
-    /// 512 bytes or cannot be read; then `take` may have been called. There is no `Result`, because
+    /// 1 KiB or cannot be read; then `take` may have been called. There is no `Result`, because
     /// moving a large `Error` takes time.
     #[inline]
     fn short_record<R>(
@@ -142,10 +143,13 @@ impl Segment {
         take: impl FnOnce(&Header, &Record<'_>) -> R,
     ) -> Option<R> {
         let file = &**self.file.load(guard)?;
-        let readable = self.end().saturating_sub(offset).min(FIRST_FETCH) as usize;
+        let readable = self.end().saturating_sub(offset).min(SHORT_RECORD) as usize;
         let start = file.read(offset, readable).ok()?;
         prefetch(&start);
         let header = Header::decode(&start).ok()?;
+        if let Some(rest) = start.get(PREFETCHED_BYTES..header.record_length() as usize) {
+            prefetch_block(rest);
+        }
         let stored = header.check(&start, self.salt, offset).ok()?;
         let taken = self.take_plain(&header, stored, take).ok()?;
         let is_intact = matches!(start, Cow::Owned(_)) || !file.has_faulted();
@@ -251,26 +255,10 @@ impl Segment {
     fn stored_key<R>(&self, guard: &Guard, offset: u64, take: impl Fn(&[u8]) -> R) -> Result<R> {
         match self.short_record(guard, offset, |_, record| take(record.key)) {
             Some(taken) => Ok(taken),
-            None => self.any_key(guard, offset).map(|key| take(&key)),
+            None => {
+                self.part(guard, (offset, super::ValuePart::Start), |_, record| take(record.key))
+            }
         }
-    }
-
-    /// Reads a long value only the first time, see [`checked_keys`](super::checked_keys).
-    #[cold]
-    fn any_key(&self, guard: &Guard, offset: u64) -> Result<Vec<u8>> {
-        if let Some(checked) = self.checked_keys.get(offset)
-            && let start = offset + checked.range.start as u64
-            && let Ok(key) = self.open_file(guard).read(start, checked.range.len()).map(Vec::from)
-            && checked.matches(&key)
-        {
-            return Ok(key);
-        }
-        let copy = |header: &Header, record: &Record<'_>| (*header, record.key.to_vec());
-        let (header, key) = last_result(copy, |take| self.any_record(guard, offset, take))?;
-        if header.record_length() > LONG_RECORD as u64 {
-            self.checked_keys.add(offset, header.key_range(), &key);
-        }
-        Ok(key)
     }
 
     /// Compares the key of the record at `offset` with `key`. As for

@@ -34,6 +34,11 @@ impl Segments {
         self.save_or_fence(&registry).inspect_err(|_| registry.has_compression = false)
     }
 
+    /// Writes the manifest with the current version, before the log gets what older builds would misread.
+    pub fn upgrade_manifest(&self) -> Result<()> {
+        self.save_or_fence(&self.registry())
+    }
+
     /// Passes the list of keyspaces to `read`.
     pub fn keyspaces<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
         read(&self.registry().keyspaces)

@@ -30,18 +30,11 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, n
                 .take((ranks.end - ranks.start) as usize)
                 .eq(expected.map(|(_, at)| *at))
         );
-        for (start, end, mut expected) in [
-            (Cut::Before(from), Cut::Before(to), model.range::<Vec<u8>, _>(from..to)),
-            (Cut::Before(from), Cut::Behind(to), model.range::<Vec<u8>, _>(from..=to)),
-            (Cut::Start, Cut::Before(from), model.range::<Vec<u8>, _>(..from)),
-            (Cut::Before(to), Cut::End, model.range::<Vec<u8>, _>(to..)),
-        ] {
-            let cursor = |cut| view.seek(cut, log).expect("the log can be read");
-            let last = expected.clone().next_back().map(|(_, at)| *at);
-            assert_eq!(cursor(end).previous_behind(start, log), Ok(last));
-            let first = expected.next().map(|(_, at)| *at);
-            assert_eq!(cursor(start).next_before(end, log), Ok(first));
-        }
+        let mut cursor = view.seek(Cut::Behind(to), log).expect("the log can be read");
+        assert_eq!(
+            cursor.previous(),
+            model.range::<Vec<u8>, _>(..=to).next_back().map(|(_, at)| *at)
+        );
         let mut cursor = view.cursor(rank);
         assert_eq!(cursor.next(), view.nth(rank));
         let back = if rank < view.len() { cursor.previous() } else { None };

@@ -10,6 +10,7 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
 use crate::log::keys::LogKeys;
 use crate::manifest::Role;
+use crate::ordered::{Content, Target};
 use crate::reclaim::{Guard, pin};
 use crate::record::{Kind, Record, ValuePlace};
 use crate::recovery::{OnCorruption, Recovery};
@@ -62,6 +63,7 @@ impl Recovery<'_> {
             Err(error) => return Err(error),
         };
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(()) };
+        let target = Target { location, content: Content::of(record) };
         match old {
             Some(old) if old.location == location => return Ok(()),
             Some(old)
@@ -77,10 +79,9 @@ impl Recovery<'_> {
             }
             Some(old) => {
                 if let Some(place) = self.overflow.get_mut(record.keyspace, record.key) {
-                    *place = location;
+                    *place = target;
                 } else {
-                    let mut index = keyspace.index.lock();
-                    let replaced = index.relocate(hash, record.key, old.location, location);
+                    let replaced = keyspace.index.replace(hash, record.key, old.location, target);
                     assert!(replaced, "recovery is the only writer of the index");
                 }
                 if old.kind.gives_value() {
@@ -88,11 +89,11 @@ impl Recovery<'_> {
                 }
             }
             None if keyspace.index.is_full() => {
-                self.overflow.insert(record.keyspace, record.key, location);
+                self.overflow.insert(record.keyspace, record.key, target);
             }
             None => {
                 let records = LogKeys { segments: &self.segments, guard: &guard };
-                match keyspace.index.insert(hash, record.key, location, &records) {
+                match keyspace.index.insert(hash, record.key, target, &records) {
                     Err(error) if error.is_corruption() => return self.note_corruption(error),
                     inserted => inserted?,
                 }

@@ -344,32 +344,6 @@ impl Range {
     }
 }
 
-/// [`next_ref`](Range::next_ref) in two steps. The first one returns no reference, so the caller
-/// can look at the entry later.
-#[cfg(feature = "server")]
-impl Range {
-    /// Begins with a read of `count` entries, at most 1024. By default, the first reads are short, as
-    /// most callers need only a few entries.
-    pub fn expecting(self, count: usize) -> Range {
-        Range { length: count.clamp(1, MOST), ..self }
-    }
-
-    /// Moves to the next entry from an end on. Returns `false` if there is none.
-    ///
-    /// # Errors
-    /// If an entry cannot be read. The next call skips it.
-    #[inline]
-    pub fn advance(&mut self, end: End) -> Result<bool> {
-        self.step(end)
-    }
-
-    /// The entry to which [`advance`](Range::advance) has moved.
-    #[inline]
-    pub fn current(&self) -> EntryRef<'_> {
-        self.entry()
-    }
-}
-
 impl Iterator for Range {
     type Item = Result<Entry>;
 

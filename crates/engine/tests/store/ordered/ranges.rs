@@ -1,7 +1,6 @@
 //! Ranges of ordered keyspaces.
 
 use std::fs::File;
-use std::ops::Bound;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,10 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{
-    Durability, Entry, EntryRef, Error, Keyspace, KvStore, Options, RangeEnd, SetOptions,
-    WriteBatch,
-};
+use aryavarth::{Durability, Entry, Keyspace, KvStore, Options, RangeEnd, SetOptions, WriteBatch};
 
 use super::{filled, key, number, ordered};
 
@@ -93,23 +89,21 @@ fn a_range_is_read_without_copies_of_its_entries() {
     let disk = SimDisk::new();
     let (store, expected) = filled(&disk);
     let events = ordered(&store);
-    for count in [0, 1, 100, 5000] {
-        for end in [RangeEnd::Start, RangeEnd::End] {
-            let (mut range, mut seen) = (events.range(..).expecting(count), Vec::new());
-            while range.advance(end).unwrap() {
-                let entry = range.current();
-                assert_eq!(entry.value, [7; 20]);
-                seen.push(number_of(entry.key));
-                if seen.len() == 1000 {
-                    // Moves the records that were not read yet.
-                    store.compact().unwrap();
-                }
+    for end in [RangeEnd::Start, RangeEnd::End] {
+        let (mut range, mut seen) = (events.range(..), Vec::new());
+        let next = [aryavarth::Range::next_ref, aryavarth::Range::next_back_ref][end as usize];
+        while let Some(entry) = next(&mut range).unwrap() {
+            assert_eq!(entry.value, [7; 20]);
+            seen.push(number_of(entry.key));
+            if seen.len() == 1000 {
+                // Moves the records that were not read yet.
+                store.compact().unwrap();
             }
-            if end == RangeEnd::End {
-                seen.reverse();
-            }
-            assert_eq!(seen, expected);
         }
+        if end == RangeEnd::End {
+            seen.reverse();
+        }
+        assert_eq!(seen, expected);
     }
 }
 
@@ -212,31 +206,28 @@ fn a_range_over_a_truncated_file_has_the_entries_before_its_end() {
 }
 
 #[test]
-fn a_single_entry_is_the_first_of_its_range() {
-    type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
+fn a_view_lists_the_records_of_a_range() {
     let disk = SimDisk::new();
     let (store, _) = filled(&disk);
+    store.sweep_expired().unwrap();
     let events = ordered(&store);
-    let read = |range: Bounds<'_>, end| {
-        let take = |entry: EntryRef<'_>| (entry.key.to_vec(), entry.value.to_vec());
-        events.in_order(|view| view.outermost(range, end, take)).unwrap()
-    };
-    let check = |range: Bounds<'_>| {
-        let pair = |entry: Result<Entry, Error>| entry.map(|it| (it.key, it.value)).unwrap();
-        assert_eq!(read(range, RangeEnd::Start), events.range(range).next().map(pair));
-        assert_eq!(read(range, RangeEnd::End), events.range(range).next_back().map(pair));
-    };
     for at in (0..3000).step_by(37) {
-        for length in [0, 1, 2, 5, 3000] {
+        for length in [0, 1, 2, 5, 300] {
             let (from, to) = (key(at), key(at + length));
-            let (from, to) = (from.as_bytes(), to.as_bytes());
-            check((Bound::Included(from), Bound::Excluded(to)));
-            check((Bound::Excluded(from), Bound::Included(to)));
-            check((Bound::Unbounded, Bound::Excluded(from)));
-            check((Bound::Excluded(to), Bound::Unbounded));
+            let listed = |end| {
+                events.in_order(|view| {
+                    let records = view.between((from.as_bytes(), to.as_bytes()), end)?;
+                    records
+                        .map(|it| view.with_key(&it?, <[u8]>::to_vec))
+                        .collect::<Result<Vec<_>, _>>()
+                })
+            };
+            let mut keys: Vec<_> = events.range(&from[..]..&to[..]).keys().flatten().collect();
+            assert_eq!(listed(RangeEnd::Start).unwrap(), keys);
+            keys.reverse();
+            assert_eq!(listed(RangeEnd::End).unwrap(), keys);
         }
     }
-    check((Bound::Unbounded, Bound::Unbounded));
 }
 
 /// Money moves between accounts. Each look at all of them must find the same sum.

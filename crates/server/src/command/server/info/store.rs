@@ -72,6 +72,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         page.line("aryavarth_backup_failures", backups.failures.load(Ordering::Relaxed));
     }
     page.line("aryavarth_log_bytes", store.log_bytes);
+    page.line("aryavarth_appended_bytes", store.bytes_appended);
     page.line("aryavarth_live_bytes", store.live_bytes);
     page.line("aryavarth_stale_bytes", store.stale_bytes);
     page.line("aryavarth_segments", store.segments);

@@ -1,0 +1,134 @@
+//! Reads the header and the key of a record, and a part of its value. The rest of a long record is
+//! read only the first time, see [`checked_parts`](crate::log::checked_parts).
+
+use std::ops::Range;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Segment;
+use super::read::SHORT_RECORD;
+use crate::error::Result;
+use crate::ids::ValueTag;
+use crate::reclaim::Guard;
+use crate::record::{HEADER_LENGTH, Header, Record};
+
+/// Bytes of the value that belong to the start.
+const VALUE_START: usize = 32;
+/// Minimum length of the pieces of a value that have fingerprints, and their maximum number.
+const SHORTEST_PIECE: usize = 2 << 10;
+const MAX_PIECES: usize = 256;
+
+/// The bytes of a value that a reader needs. It gets exactly these, or the whole value.
+#[derive(Clone, Copy)]
+pub enum ValuePart<'p> {
+    /// The first 32 bytes.
+    Start,
+    /// Those that the function returns for the length of the value. All, if the value has a tag.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers read ranges"))]
+    Range(&'p dyn Fn(usize) -> Range<usize>),
+}
+
+impl ValuePart<'_> {
+    /// The wanted range and the length of a piece, if it is worth checking only some pieces.
+    fn pieces(self, header: &Header) -> Option<(Range<usize>, usize)> {
+        let (ValuePart::Range(wanted), length) = (self, header.value_length()) else { return None };
+        let (wanted, piece) = (wanted(length), length.div_ceil(MAX_PIECES).max(SHORTEST_PIECE));
+        let is_short = wanted.len() <= piece && wanted.end <= length && 4 * piece <= length;
+        (is_short && header.tag() == ValueTag::PLAIN).then_some((wanted, piece))
+    }
+}
+
+impl Segment {
+    /// As [`record`](Segment::record), but `take` may get only a part of the value.
+    pub fn part<R>(
+        &self,
+        guard: &Guard,
+        (offset, part): (u64, ValuePart<'_>),
+        mut take: impl FnMut(&Header, &Record<'_>) -> R,
+    ) -> Result<R> {
+        if let Some(taken) = self.checked_part(guard, (offset, part), &mut take) {
+            return Ok(taken);
+        }
+        let (taken, fingerprints) = self.record(guard, offset, |header, record| {
+            let mut fingerprints = Vec::new();
+            if is_long(header) {
+                let start = self.fingerprint(offset, header, record);
+                let pieces = part
+                    .pieces(header)
+                    .into_iter()
+                    .flat_map(|(_, piece)| record.value.chunks(piece));
+                fingerprints
+                    .extend((0..).zip(pieces).map(|piece| of_piece(start, piece)).chain([start]));
+            }
+            (take(header, record), fingerprints)
+        })?;
+        fingerprints.into_iter().for_each(|it| self.memory.checked_parts.add(it));
+        Ok(taken)
+    }
+
+    #[inline]
+    fn checked_part<R>(
+        &self,
+        guard: &Guard,
+        (offset, part): (u64, ValuePart<'_>),
+        take: impl FnOnce(&Header, &Record<'_>) -> R,
+    ) -> Option<R> {
+        let (file, checked, is_cold) =
+            (self.open_file(guard), &self.memory.checked_parts, self.may_be_cold());
+        let read = |from: usize, length: usize| {
+            let at = offset + from as u64;
+            let is_there =
+                at + length as u64 <= self.end() && (!is_cold || file.is_resident(at, length));
+            is_there.then(|| file.read(at, length).ok())?
+        };
+        if is_cold && self.is_cached(offset) {
+            return None;
+        }
+        let header = Header::decode(&read(0, HEADER_LENGTH)?).ok().filter(is_long)?;
+        let bytes = read(0, header.key_range().end + VALUE_START)?;
+        let record = header.view_start(&bytes);
+        let start =
+            Some(self.fingerprint(offset, &header, &record)).filter(|it| checked.contains(*it))?;
+        if matches!(part, ValuePart::Start) {
+            return Some(take(&header, &record)).filter(|_| !file.has_faulted());
+        }
+        let (wanted, piece) = part.pieces(&header)?;
+        let (from, to) = (wanted.start / piece * piece, wanted.end.next_multiple_of(piece));
+        let pieces =
+            read(header.key_range().end + from, to.min(header.value_length()).checked_sub(from)?)?;
+        let value = pieces.get(wanted.start - from..wanted.end.checked_sub(from)?)?;
+        let mut numbered = (from / piece..).zip(pieces.chunks(piece));
+        let are_checked = numbered.all(|piece| checked.contains(of_piece(start, piece)));
+        are_checked
+            .then(|| take(&header, &Record { value, ..record }))
+            .filter(|_| !file.has_faulted())
+    }
+
+    /// The fingerprint of the start of a record.
+    fn fingerprint(&self, offset: u64, header: &Header, record: &Record<'_>) -> u64 {
+        let small =
+            [record.kind as u16, record.tag.number().into(), record.keyspace.0, record.shard.0];
+        let numbers = [
+            self.id.0,
+            offset,
+            header.value_length() as u64,
+            record.sequence.0,
+            record.expires_at.map_or(u64::MAX, |at| at.0),
+            small.into_iter().fold(0, |word, field| word << 16 | u64::from(field)),
+        ];
+        let numbers = numbers.map(u64::to_le_bytes);
+        let parts = [numbers.as_flattened(), record.key, &record.value[..VALUE_START]];
+        parts.into_iter().fold(0, |seed, part| xxh3_64_with_seed(part, seed))
+    }
+}
+
+fn is_long(header: &Header) -> bool {
+    header.value_length() as u64 > SHORT_RECORD && !header.is_compressed()
+}
+
+fn of_piece(start: u64, (number, bytes): (usize, &[u8])) -> u64 {
+    xxh3_64_with_seed(
+        [start, number as u64].map(u64::to_le_bytes).as_flattened(),
+        xxhash_rust::xxh3::xxh3_64(bytes),
+    )
+}

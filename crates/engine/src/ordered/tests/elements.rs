@@ -1,0 +1,83 @@
+//! Entries with heads, beside those without, against a `BTreeMap`.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::{KINDS, Log, check, element};
+use crate::ordered::{Content, Head, Target, Tree, pin};
+
+fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[Vec<u8>]) {
+    check(tree, log);
+    let (guard, mut before) = (pin(), 0);
+    let view = tree.view(&guard);
+    for (key, target) in model {
+        let count = Head::new(key, target.content).elements();
+        assert_eq!(view.elements_before(key, log), Ok(before));
+        before += count;
+        let ((location, _), number) = view.nth_element(before - 1).expect("it exists");
+        assert_eq!((location, number as u64), (target.location, count - 1));
+        assert!(view.contains(key, target.location));
+    }
+    assert_eq!(view.nth_element(before), None);
+    for key in absent {
+        let found = view
+            .floor(key, log)
+            .expect("the log can be read")
+            .map(|((at, _), is_equal)| (at, is_equal));
+        let expected = model.range::<Vec<u8>, _>(..=key).next_back();
+        assert_eq!(found, expected.map(|(other, target)| (target.location, other == key)));
+    }
+}
+
+#[test]
+fn elements_are_counted_through_all_changes_and_a_checkpoint() {
+    for (seed, (kind, key)) in (0..).zip(KINDS) {
+        let (tree, mut log, mut model) = (Tree::new(), Log::default(), BTreeMap::new());
+        let keys: Vec<_> = (0..if kind == "zeros" { 300 } else { 4000 }).map(key).collect();
+        let mut random = Rng::with_seed(seed);
+        // Of ten changes, so many are inserts, and of ten inserts, so many need a head.
+        for (inserts, heads) in [(9, 0), (9, 1), (9, 10), (1, 10), (0, 0), (7, 5)] {
+            for _ in 0..keys.len() / 10 {
+                let mut batch = tree.batch();
+                for _ in 0..10 {
+                    let key = random.choice(&keys).unwrap();
+                    let content = match random.u8(..10) {
+                        number if number >= heads => Content::Plain,
+                        1 => Content::Element,
+                        _ => Content::Block(random.u8(1..)),
+                    };
+                    let target = Target { location: log.append(key), content };
+                    let (found, expected) = match random.u8(..10) < inserts {
+                        true => {
+                            (batch.insert(key, target, &log), model.insert(key.clone(), target))
+                        }
+                        false => (batch.remove(key, &log), model.remove(key)),
+                    };
+                    assert_eq!(found, Ok(expected.map(|old| old.location)), "{kind}");
+                }
+                batch.commit();
+            }
+            compare(&tree, &log, &model, &keys);
+        }
+        let copy = Tree::new();
+        let mut loader = copy.load();
+        tree.view(&pin()).leaves().for_each(|leaf| loader.push_leaf(leaf));
+        loader.finish();
+        compare(&copy, &log, &model, &keys);
+    }
+}
+
+#[test]
+fn the_blocks_of_small_collections_are_found_without_a_read() {
+    let (tree, mut log) = (Tree::new(), Log::default());
+    let mut batch = tree.batch();
+    for number in 0..10_000 {
+        let key = element(number % 1000, number);
+        let target = Target { location: log.append(&key), content: Content::Block(9) };
+        batch.insert(&key, target, &log).unwrap();
+        assert!(batch.view().candidates(&key).eq([target.location]));
+        batch.view().floor(&element(number % 1000, !number), &log).unwrap();
+    }
+    assert_eq!(log.reads.get(), 0);
+}

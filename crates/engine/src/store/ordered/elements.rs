@@ -1,0 +1,157 @@
+//! Searches in a keyspace whose records are [elements](crate::ValueTag::ELEMENT) and
+//! [blocks](crate::ValueTag::BLOCK). Most of them read no record.
+
+use std::cmp::Ordering;
+
+use super::{End, OrderedView};
+use crate::error::Result;
+use crate::ids::Location;
+use crate::log::segment::MappedRecords;
+use crate::ordered::{Content, Cut, Head, Records};
+use crate::store::Keyspace;
+
+/// Number of records by which loads into the CPU cache are ahead.
+const AHEAD: usize = 4;
+
+/// A record in an [`OrderedView`], as far as the index knows it. Only valid for that view.
+#[derive(Clone, Copy, Debug)]
+pub struct Indexed {
+    location: Location,
+    head: Head,
+}
+
+impl Indexed {
+    fn new((location, head): (Location, Head)) -> Indexed {
+        Indexed { location, head }
+    }
+
+    /// Whether the record is a block.
+    #[inline]
+    pub fn is_block(&self) -> bool {
+        self.head.is_block()
+    }
+
+    /// Number of elements in the record.
+    #[inline]
+    pub fn elements(&self) -> u64 {
+        self.head.elements()
+    }
+
+    /// Whether the record is a block whose key begins with `prefix`, which has at most 22 bytes.
+    #[inline]
+    pub fn is_block_in(&self, prefix: &[u8]) -> bool {
+        self.is_block() && self.head.with_start(|start| start.starts_with(prefix))
+    }
+}
+
+impl OrderedView<'_> {
+    /// The record with the greatest key that is at most `key`, and whether it has this key.
+    #[inline]
+    pub fn floor(&self, key: &[u8]) -> Result<Option<(Indexed, bool)>> {
+        let found = self.tree.floor(key, self.records)?;
+        Ok(found.map(|(found, is_equal)| (Indexed::new(found), is_equal)))
+    }
+
+    /// Number of elements in the records whose keys are less than `key`.
+    pub fn elements_before(&self, key: &[u8]) -> Result<u64> {
+        self.tree.elements_before(key, self.records)
+    }
+
+    /// The record with the element of this rank, from 0, and the number of the element in it.
+    pub fn nth_element(&self, rank: u64) -> Option<(Indexed, usize)> {
+        self.tree.nth_element(rank).map(|(found, number)| (Indexed::new(found), number))
+    }
+
+    /// The records with keys in `from..to`, from one end on.
+    pub fn between<'a>(
+        &'a self,
+        (from, to): (&'a [u8], &'a [u8]),
+        end: End,
+    ) -> Result<impl Iterator<Item = Result<Indexed>> + 'a> {
+        let (first, limit) = if end == End::Start { (from, to) } else { (to, from) };
+        let mut cursor = self.tree.seek(Cut::Before(first), self.records)?;
+        let wanted = Head::new(limit, Content::Plain);
+        Ok(std::iter::from_fn(move || {
+            let next = if end == End::Start {
+                cursor.next_with_head()
+            } else {
+                cursor.previous_with_head()
+            }?;
+            let is_less = match next.1.compare(wanted) {
+                Some(order) => Ok(order.is_lt()),
+                None => cursor
+                    .distance_to(Cut::Before(limit), self.records)
+                    .map(|entries| entries >= isize::from(end == End::End)),
+            };
+            is_less
+                .map(|is_less| (is_less == (end == End::Start)).then(|| Indexed::new(next)))
+                .transpose()
+        }))
+    }
+
+    /// Compares the key of a record with `key`.
+    #[inline]
+    pub fn compare(&self, record: &Indexed, key: &[u8]) -> Result<Ordering> {
+        let known = record.head.compare(Head::new(key, Content::Plain));
+        known.map_or_else(|| self.records.compare(record.location, key), Ok)
+    }
+
+    /// Passes the key of a record to `take`.
+    #[inline]
+    pub fn with_key<T>(&self, record: &Indexed, take: impl Fn(&[u8]) -> T) -> Result<T> {
+        match record.head.has_whole_key() {
+            true => Ok(record.head.with_start(take)),
+            false => self.records.with_key(record.location, take),
+        }
+    }
+
+    /// Passes the key and the value of a record to `take`. It may be called twice; the last result
+    /// is returned.
+    #[inline]
+    pub fn content<T>(
+        &self,
+        record: &Indexed,
+        mut take: impl FnMut(&[u8], &[u8]) -> T,
+    ) -> Result<T> {
+        let (guard, location) = (self.records.guard, record.location);
+        let segment = self.contents.segment(location, guard);
+        segment.record(guard, location.offset(), |_, record| take(record.key, record.value))
+    }
+
+    /// Prepares to read these records of `keyspace`, so that they wait for the disk or for memory together.
+    pub fn read_together<'r>(
+        &self,
+        keyspace: &Keyspace,
+        records: impl Iterator<Item = &'r Indexed>,
+    ) -> Result<RecordsReader<'_>> {
+        let places: Vec<Location> = records.map(|record| record.location).collect();
+        self.contents.require(&keyspace.state, &places, self.records.guard)?;
+        let mut mapped = MappedRecords::new(&self.contents.segments, self.records.guard);
+        places.iter().take(AHEAD).for_each(|place| mapped.prefetch_block(*place));
+        Ok(RecordsReader { view: self, mapped, places: places.into_iter() })
+    }
+}
+
+/// Reads records in the order in which [`OrderedView::read_together`] has got them.
+pub struct RecordsReader<'v> {
+    view: &'v OrderedView<'v>,
+    mapped: MappedRecords<'v>,
+    places: std::vec::IntoIter<Location>,
+}
+
+impl RecordsReader<'_> {
+    /// As [`OrderedView::content`].
+    ///
+    /// # Panics
+    /// If all records were read.
+    #[inline]
+    pub fn read_next<T>(&mut self, mut take: impl FnMut(&[u8], &[u8]) -> T) -> Result<T> {
+        self.places.as_slice().get(AHEAD).inspect(|later| self.mapped.prefetch_block(**later));
+        let location = self.places.next().expect("a record is left");
+        let taken = self.mapped.read(location, |set| {
+            let (key, value) = set.content.split_at(set.key_length);
+            take(key, value)
+        });
+        taken.map_or_else(|| self.view.content(&Indexed::new((location, Head::UNKNOWN)), take), Ok)
+    }
+}

@@ -1,0 +1,75 @@
+//! Answers questions about a key without reading all of a long value.
+
+use crate::error::Result;
+use crate::ids::UnixMillis;
+use crate::keyspaces::KeyspaceState;
+use crate::log::segment::ValuePart;
+use crate::reclaim::Guard;
+use crate::record::{Kind, Record, ValuePlace};
+use crate::store::contents::{Contents, retry_if_file_gone};
+
+/// Receives a record with a part of its value, and the length of the whole value.
+type Take<'t> = &'t mut dyn FnMut(&Record<'_>, usize);
+
+impl Contents {
+    /// As [`read_at`](Contents::read_at), for a part of the value.
+    /// Returns whether the key has a value.
+    pub fn read_part(
+        &self,
+        (keyspace, key, part): (&KeyspaceState, &[u8], ValuePart<'_>),
+        now: &dyn Fn() -> UnixMillis,
+        guard: &Guard,
+        take: Take<'_>,
+    ) -> Result<bool> {
+        self.check_open()?;
+        retry_if_file_gone(|| {
+            let mut answer = Ok(false);
+            keyspace.index.find(guard, self.hash(key), key, |location| {
+                self.segment(location, guard).part(
+                    guard,
+                    (location.offset(), part),
+                    |header, record| {
+                        let has_passed = |at| self.segments.clock.has_passed(at, now());
+                        answer = match ValuePlace::of(record) {
+                            _ if record.key != key || record.expires_at.is_some_and(has_passed) => {
+                                Ok(false)
+                            }
+                            Some(place) => self.part_at((place, part), record, guard, take),
+                            None => {
+                                take(record, header.value_length());
+                                Ok(true)
+                            }
+                        };
+                        record.key == key
+                    },
+                )
+            })?;
+            answer
+        })
+    }
+
+    /// Follows a `Deadline` record to its value.
+    fn part_at(
+        &self,
+        (place, part): (ValuePlace, ValuePart<'_>),
+        record: &Record<'_>,
+        guard: &Guard,
+        take: Take<'_>,
+    ) -> Result<bool> {
+        let owner = self.segments.referenced(place.segment, guard);
+        let is_taken =
+            owner.filter(|owner| place.offset < owner.end()).map_or(Ok(false), |owner| {
+                owner.part(guard, (place.offset, part), |header, old| {
+                    let is_it = (old.kind, old.sequence, old.key)
+                        == (Kind::Set, place.sequence, record.key);
+                    is_it.then(|| {
+                        take(&Record { value: old.value, ..*record }, header.value_length())
+                    });
+                    is_it
+                })
+            })?;
+        // A whole read decides whether a missing value is corruption.
+        Ok(is_taken
+            || self.with_value(guard, record, &mut |it| take(it, it.value.len()))?.is_some())
+    }
+}

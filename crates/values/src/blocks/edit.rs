@@ -1,0 +1,156 @@
+//! Computes the records that replace a block when one of its elements changes.
+//!
+//! ```text
+//!  a full block   b c d e      + f ─▶ b c d e │ f       only the new block is written
+//!                              + a ─▶ a │ b c d e       so the blocks of a queue are full
+//!                              + x ─▶ b c │ x d e       for a name, or a place within
+//! ```
+
+use aryavarth::{Effect, WriteBatch};
+
+use super::format::{self, Block, Item};
+use super::pack::{self, key_between};
+use super::{LONGEST_ITEM, block, capacity, is_hashed};
+
+/// The records of one change. Its buffers serve many changes.
+///
+/// The functions take a block with its key. They return `None` if it is malformed.
+#[derive(Debug, Default)]
+pub struct Edit {
+    records: WriteBatch,
+    bytes: Vec<u8>,
+}
+
+/// What a removal has left of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Filling {
+    Enough,
+    /// It has just fallen below a quarter of its capacity, so it should be [merged](Edit::merge).
+    Low,
+}
+
+type Keyed<'k> = (&'k [u8], Block<'k>);
+
+impl Edit {
+    pub fn clear(&mut self) {
+        self.records.clear();
+    }
+
+    pub fn records(&self) -> &WriteBatch {
+        &self.records
+    }
+
+    /// Creates a block with this key.
+    pub fn create(&mut self, key: &[u8], item: Item<'_>) {
+        self.write(key, &[item], usize::MAX);
+    }
+
+    /// Adds an element, or replaces its value. Then it keeps its arrival.
+    pub fn set(&mut self, (key, old): Keyed<'_>, mut item: Item<'_>) -> Option<()> {
+        let found = old.search(item.suffix);
+        let place = found.map_or_else(|at| at..at, |at| at..at + 1);
+        item.arrival = found.map_or(item.arrival, |at| old.get(at).arrival);
+        let capacity = capacity(key, item.value).max(old.length());
+        if old.splice(place.clone(), Some(&item), &mut self.bytes).is_some()
+            && self.bytes.len() <= capacity
+        {
+            self.records.push(key, block(&self.bytes));
+            return Some(());
+        }
+        let mut suffixes = Vec::new();
+        let mut items = decode(&[old], &mut suffixes)?;
+        items.splice(place, [item]);
+        if format::write(&items, capacity, &mut self.bytes) == items.len() {
+            self.records.push(key, block(&self.bytes));
+            return Some(());
+        }
+        let cut = match found {
+            Err(at) if !is_hashed(key) && (at == 0 || at == old.count()) => at.max(1),
+            _ => items.len() / 2,
+        };
+        let (left, right) = items.split_at(cut);
+        if cut < old.count() || found != Err(cut) {
+            self.write(key, left, capacity);
+        }
+        self.write(&key_between(key, left[cut - 1].suffix, right[0].suffix), right, capacity);
+        Some(())
+    }
+
+    /// Removes an element, if the block has it.
+    pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<Filling> {
+        let Ok(at) = old.search(removed) else { return Some(Filling::Enough) };
+        if old.count() == 1 {
+            self.records.remove(key);
+            return Some(Filling::Enough);
+        }
+        old.splice(at..at + 1, None, &mut self.bytes)?;
+        self.push_after_removal(key);
+        let low = capacity(key, old.get(at).value) / 4;
+        let has_fallen = self.bytes.len() < low && old.length() >= low;
+        Some(if has_fallen { Filling::Low } else { Filling::Enough })
+    }
+
+    /// Makes way for a single element: the block loses it, and all elements behind it.
+    pub fn divide(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
+        let place = old.search(single).map_or_else(|at| at..at, |at| at..at + 1);
+        if place.start == old.count() {
+            return Some(());
+        }
+        let mut suffixes = Vec::new();
+        let items = decode(&[old], &mut suffixes)?;
+        if place.start == 0 {
+            self.records.remove(key);
+        }
+        self.write(key, &items[..place.start], usize::MAX);
+        if let right @ [first, ..] = &items[place.end..] {
+            self.write(&key_between(key, single, first.suffix), right, usize::MAX);
+        }
+        Some(())
+    }
+
+    /// Joins two neighbours, if that leaves room to grow.
+    pub fn merge(&mut self, (key, left): Keyed<'_>, (next, right): Keyed<'_>) -> Option<()> {
+        let capacity = capacity(key, left.get(0).value) * 3 / 4;
+        if left.length() + right.length() <= capacity {
+            let mut suffixes = Vec::new();
+            let items = decode(&[left, right], &mut suffixes)?;
+            if format::write(&items, capacity, &mut self.bytes) == items.len() {
+                self.push_after_removal(key);
+                self.records.remove(next);
+            }
+        }
+        Some(())
+    }
+
+    fn push_after_removal(&mut self, key: &[u8]) {
+        self.bytes[1] |= Effect::AFTER_REMOVAL;
+        self.records.push(key, block(&self.bytes));
+    }
+
+    fn write(&mut self, key: &[u8], items: &[Item<'_>], capacity: usize) {
+        pack::write(key, items, (capacity, &mut self.bytes), &mut |key, it| {
+            _ = self.records.push(key, it)
+        });
+    }
+}
+
+/// The elements of blocks. `None` if one is too long to be written again.
+fn decode<'i>(blocks: &[Block<'i>], suffixes: &'i mut Vec<u8>) -> Option<Vec<Item<'i>>> {
+    let mut found = Vec::with_capacity(blocks.iter().map(Block::count).sum::<usize>() + 1);
+    suffixes.reserve(super::LONGEST);
+    for block in blocks {
+        for element in block.all() {
+            let start = suffixes.len();
+            block.write_suffix(&element, suffixes);
+            found.push((start..suffixes.len(), element.value, element.arrival));
+        }
+    }
+    let are_short = found.iter().all(|(suffix, ..)| suffix.len() <= LONGEST_ITEM);
+    let suffixes = &*suffixes;
+    let items = found.into_iter().map(|(at, value, arrival)| Item {
+        suffix: &suffixes[at],
+        value,
+        arrival,
+    });
+    are_short.then(|| items.collect())
+}

@@ -1,0 +1,279 @@
+//! The bytes of a block.
+//!
+//! ```text
+//!  count u8 │ flags u8 │ length u8, prefix │ count × (length of middle u8, of value u8) │ elements
+//!
+//!  element   [arrival u16] │ middle │ value        its suffix is prefix │ middle │ zeros
+//!  flags     bit 7: with arrivals; bit 6: the last change was a removal; bits 0-5: number of zeros
+//! ```
+//!
+//! So a position in a list takes about two bytes, and a search decodes only the elements that it compares.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+const WITH_ARRIVALS: u8 = 0x80;
+const ZEROS: [u8; 0x3f] = [0; 0x3f];
+const HEADER: usize = 3;
+/// Number of elements that a search compares one after the other.
+const LINEAR: usize = 8;
+const MAX_COUNT: usize = u8::MAX as usize;
+
+/// The place of an element in the order of insertion, if its collection is
+/// [compact](crate::elements::Compact).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Arrival(pub u16);
+
+impl Arrival {
+    pub const NONE: Arrival = Arrival(0);
+
+    fn width(self) -> usize {
+        if self == Arrival::NONE { 0 } else { size_of::<u16>() }
+    }
+}
+
+/// An element for a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Item<'i> {
+    pub suffix: &'i [u8],
+    pub value: &'i [u8],
+    pub arrival: Arrival,
+}
+
+/// An element in a block.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored<'b> {
+    pub middle: &'b [u8],
+    pub value: &'b [u8],
+    pub arrival: Arrival,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Block<'b> {
+    shape: Shape<'b>,
+    lengths: &'b [[u8; 2]],
+    elements: &'b [u8],
+}
+
+/// What all elements of a block share.
+#[derive(Clone, Copy, Debug)]
+struct Shape<'s> {
+    prefix: &'s [u8],
+    zeros: usize,
+    /// Bytes of an arrival.
+    width: usize,
+}
+
+impl Shape<'_> {
+    fn write(self, count: usize, into: &mut Vec<u8>) {
+        let flags = self.zeros as u8 | if self.width > 0 { WITH_ARRIVALS } else { 0 };
+        into.clear();
+        into.reserve(super::LONGEST + super::LONGEST_ITEM);
+        into.extend_from_slice(&[count as u8, flags, self.prefix.len() as u8]);
+        into.extend_from_slice(self.prefix);
+    }
+
+    fn middle<'i>(self, item: &Item<'i>) -> &'i [u8] {
+        &item.suffix[self.prefix.len()..item.suffix.len() - self.zeros]
+    }
+
+    fn write_lengths(self, item: &Item<'_>, into: &mut Vec<u8>) {
+        into.extend_from_slice(&[self.middle(item).len() as u8, item.value.len() as u8]);
+    }
+
+    fn write_element(self, item: &Item<'_>, into: &mut Vec<u8>) {
+        into.extend_from_slice(&item.arrival.0.to_le_bytes()[..self.width]);
+        into.extend_from_slice(self.middle(item));
+        into.extend_from_slice(item.value);
+    }
+}
+
+impl<'b> Block<'b> {
+    /// `None` if the bytes are malformed.
+    #[inline]
+    pub fn parse(bytes: &'b [u8]) -> Option<Block<'b>> {
+        let (&[count, flags, prefix], rest) = bytes.split_first_chunk()?;
+        let (prefix, rest) = rest.split_at_checked(prefix.into())?;
+        let (lengths, elements) = rest.split_at_checked(2 * usize::from(count))?;
+        let width = if flags & WITH_ARRIVALS == 0 { 0 } else { size_of::<u16>() };
+        let shape = Shape { prefix, zeros: usize::from(flags) & ZEROS.len(), width };
+        let block = Block { shape, lengths: lengths.as_chunks().0, elements };
+        (count > 0 && block.offset(count.into()) == elements.len()).then_some(block)
+    }
+
+    /// Number of elements.
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.lengths.len()
+    }
+
+    /// Length in bytes.
+    pub fn length(&self) -> usize {
+        HEADER + self.shape.prefix.len() + 2 * self.count() + self.elements.len()
+    }
+
+    #[inline]
+    fn offset(&self, number: usize) -> usize {
+        self.bytes_of(0..number)
+    }
+
+    #[inline]
+    fn bytes_of(&self, numbers: Range<usize>) -> usize {
+        let lengths = &self.lengths[numbers];
+        let sum: u32 =
+            lengths.iter().map(|[middle, value]| u32::from(*middle) + u32::from(*value)).sum();
+        sum as usize + lengths.len() * self.shape.width
+    }
+
+    /// Takes the first element from `rest`.
+    #[inline]
+    fn take(&self, rest: &mut &'b [u8], [middle, value]: [u8; 2]) -> Stored<'b> {
+        let (arrival, bytes) = rest.split_at(self.shape.width);
+        let (middle, bytes) = bytes.split_at(middle.into());
+        let (value, behind) = bytes.split_at(value.into());
+        *rest = behind;
+        Stored { middle, value, arrival: Arrival(arrival.try_into().map_or(0, u16::from_le_bytes)) }
+    }
+
+    /// The element with this number, which must exist.
+    #[inline]
+    pub fn get(&self, number: usize) -> Stored<'b> {
+        self.take(&mut &self.elements[self.offset(number)..], self.lengths[number])
+    }
+
+    /// The elements with these numbers, which must exist.
+    #[inline]
+    pub fn slice(&self, numbers: Range<usize>) -> impl Iterator<Item = Stored<'b>> {
+        let mut rest = &self.elements[self.offset(numbers.start)..];
+        self.lengths[numbers].iter().map(move |lengths| self.take(&mut rest, *lengths))
+    }
+
+    /// The bytes of these elements. Each ends with its middle and its value.
+    #[inline]
+    pub fn bytes(&self, numbers: Range<usize>) -> &'b [u8] {
+        &self.elements[self.offset(numbers.start)..][..self.bytes_of(numbers)]
+    }
+
+    /// What each suffix has before its middle, the number of zeros behind it, and the bytes of an arrival.
+    #[inline]
+    pub fn shared(&self) -> (&'b [u8], usize, usize) {
+        (self.shape.prefix, self.shape.zeros, self.shape.width)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = Stored<'b>> {
+        self.slice(0..self.count())
+    }
+
+    /// Appends the suffix of one of its elements to `into`.
+    #[inline]
+    pub fn write_suffix(&self, element: &Stored<'_>, into: &mut Vec<u8>) {
+        for part in [self.shape.prefix, element.middle, &ZEROS[..self.shape.zeros]] {
+            if !part.is_empty() {
+                into.extend_from_slice(part);
+            }
+        }
+    }
+
+    /// The number of the element with this suffix.
+    ///
+    /// # Errors
+    /// The number that it would have, if it is missing.
+    #[inline]
+    pub fn search(&self, suffix: &[u8]) -> Result<usize, usize> {
+        let Shape { prefix, zeros, width } = self.shape;
+        let (shared, wanted) = suffix.split_at(common(prefix, suffix));
+        if let Some(byte) = prefix.get(shared.len()) {
+            return Err(if wanted.first() < Some(byte) { 0 } else { self.count() });
+        }
+        // The start of element `low`.
+        let (mut low, mut high, mut start) = (0_usize, self.count(), 0);
+        while low < high {
+            // A few comparisons take less time than the sum of the lengths that they would skip.
+            let number = if high - low <= LINEAR { low } else { low.midpoint(high) };
+            let at = start + self.bytes_of(low..number) + width;
+            let [middle, value] = self.lengths[number].map(usize::from);
+            match compare(&self.elements[at..at + middle], zeros, wanted) {
+                Ordering::Less => (low, start) = (number + 1, at + middle + value),
+                Ordering::Greater => high = number,
+                Ordering::Equal => return Ok(number),
+            }
+        }
+        Err(low)
+    }
+
+    /// Number of elements whose suffixes are less than `suffix`.
+    #[inline]
+    pub fn rank(&self, suffix: &[u8]) -> usize {
+        self.search(suffix).unwrap_or_else(|number| number)
+    }
+
+    /// Writes a copy with `item` in place of some elements. `None` if the item needs another shape.
+    pub(super) fn splice(
+        &self,
+        numbers: Range<usize>,
+        item: Option<&Item<'_>>,
+        into: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (shape, count) =
+            (self.shape, self.count() - numbers.len() + usize::from(item.is_some()));
+        if let Some(item) = item {
+            let zeros =
+                item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
+            (common(shape.prefix, item.suffix) == shape.prefix.len()
+                && zeros.count() >= shape.zeros)
+                .then_some(())?;
+            (item.arrival.width() <= shape.width && count <= MAX_COUNT).then_some(())?;
+        }
+        shape.write(count, into);
+        into.extend_from_slice(self.lengths[..numbers.start].as_flattened());
+        item.inspect(|item| shape.write_lengths(item, into));
+        into.extend_from_slice(self.lengths[numbers.end..].as_flattened());
+        let (before, rest) = self.elements.split_at(self.offset(numbers.start));
+        into.extend_from_slice(before);
+        item.inspect(|item| shape.write_element(item, into));
+        into.extend_from_slice(&rest[self.bytes_of(numbers)..]);
+        Some(())
+    }
+}
+
+/// Compares `middle` and so many zeros with `wanted`. Most differ in the first byte.
+#[inline]
+fn compare(middle: &[u8], zeros: usize, wanted: &[u8]) -> Ordering {
+    match (middle, wanted) {
+        ([one, ..], [other, ..]) if one != other => one.cmp(other),
+        _ => {
+            let (start, rest) = wanted.split_at(middle.len().min(wanted.len()));
+            middle.cmp(start).then_with(|| ZEROS[..zeros].iter().cmp(rest))
+        }
+    }
+}
+
+/// Number of bytes that two suffixes share at the start.
+#[inline]
+pub(super) fn common(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// Writes a block with as many of the sorted `items` as fit into `capacity` bytes, and at least the
+/// first one. Returns their number.
+pub(super) fn write(items: &[Item<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
+    let Some(first) = items.first() else { return 0 };
+    let mut shape = Shape { prefix: first.suffix, zeros: 0, width: 0 };
+    let (mut count, mut bytes, mut shortest, mut zeros) = (0, 0, usize::MAX, ZEROS.len());
+    for Item { suffix, value, arrival } in items.iter().take(MAX_COUNT) {
+        let prefix = &shape.prefix[..common(shape.prefix, suffix)];
+        zeros = suffix.iter().rev().take(zeros).take_while(|byte| **byte == 0).count();
+        shortest = shortest.min(suffix.len());
+        bytes += suffix.len() + value.len();
+        let (zeros, width) = (zeros.min(shortest - prefix.len()), shape.width.max(arrival.width()));
+        let all = HEADER + prefix.len() + bytes + (count + 1) * (2 + width);
+        if count > 0 && all - (count + 1) * (prefix.len() + zeros) > capacity {
+            break;
+        }
+        (shape, count) = (Shape { prefix, zeros, width }, count + 1);
+    }
+    shape.write(count, into);
+    items[..count].iter().for_each(|item| shape.write_lengths(item, into));
+    items[..count].iter().for_each(|item| shape.write_element(item, into));
+    count
+}

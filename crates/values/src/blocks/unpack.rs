@@ -1,0 +1,77 @@
+//! Reads the elements in the records of a store.
+
+use std::ops::Range;
+
+use aryavarth::{Entry, Keyspace, Result, Snapshot, ValueTag};
+
+use super::{Arrival, Block};
+use crate::elements::{Element, ElementRef, part_prefix, suffix};
+
+/// Calls `show` with each element of a record. `None` if it is a malformed block.
+pub fn each_element(
+    record: ElementRef<'_>,
+    tag: ValueTag,
+    mut show: impl FnMut(ElementRef<'_>, Arrival),
+) -> Option<()> {
+    if tag != ValueTag::BLOCK {
+        show(record, Arrival::NONE);
+        return Some(());
+    }
+    let (block, part) = (Block::parse(record.value)?, part_prefix(record.key));
+    let mut key = part.to_vec();
+    for element in block.all() {
+        key.truncate(part.len());
+        block.write_suffix(&element, &mut key);
+        show(ElementRef { key: &key, value: element.value }, element.arrival);
+    }
+    Some(())
+}
+
+/// The key of the record that has the element with this key, if that exists.
+pub fn find(snapshot: &Snapshot, elements: &Keyspace, key: &[u8]) -> Result<Vec<u8>> {
+    if suffix(key).is_empty() {
+        return Ok(key.to_vec());
+    }
+    snapshot.in_order(elements, |view| match view.floor(key)? {
+        Some((record, _)) if record.is_block_in(part_prefix(key)) => {
+            view.with_key(&record, <[u8]>::to_vec)
+        }
+        _ => Ok(key.to_vec()),
+    })
+}
+
+/// The elements in a range of keys, with `None` for a malformed block. Later elements follow an error.
+pub fn elements_in(
+    snapshot: &Snapshot,
+    elements: &Keyspace,
+    range: Range<Vec<u8>>,
+) -> impl Iterator<Item = Result<Option<(Element, Arrival)>>> + use<> {
+    let start = find(snapshot, elements, &range.start);
+    let first = start.as_ref().unwrap_or(&range.start).clone();
+    let records =
+        start.err().map(Err).into_iter().chain(snapshot.range(elements, first..range.end.clone()));
+    let mut records = records.peekable();
+    // A salvaged store may have an old version of a block, which reaches into the next one.
+    let bounded = std::iter::from_fn(move || {
+        let record = records.next()?;
+        let is_block = record.as_ref().is_ok_and(|it| it.tag == ValueTag::BLOCK);
+        Some((record, is_block.then(|| Some(records.peek()?.as_ref().ok()?.key.clone())).flatten()))
+    });
+    bounded.flat_map(move |(record, next)| match record {
+        Ok(Entry { key, value, tag: tag @ ValueTag::BLOCK, .. }) => {
+            let mut found = Vec::new();
+            let shown =
+                each_element(ElementRef { key: &key, value: &value }, tag, |element, arrival| {
+                    if (&range.start[..]..next.as_deref().unwrap_or(&range.end))
+                        .contains(&element.key)
+                    {
+                        found.push(Ok(Some((element.to_element(), arrival))));
+                    }
+                });
+            shown.map_or_else(|| vec![Ok(None)], |()| found)
+        }
+        other => vec![
+            other.map(|Entry { key, value, .. }| Some((Element { key, value }, Arrival::NONE))),
+        ],
+    })
+}

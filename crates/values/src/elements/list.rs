@@ -1,0 +1,62 @@
+//! Many elements in one buffer. Most commands change only a few short ones, so an allocation for each
+//! would take most of the time.
+
+use super::Part;
+use crate::blocks::{Arrival, Item};
+
+#[derive(Debug, Default)]
+pub struct ElementList {
+    /// Suffixes and values in turn.
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+/// Where an element is in the bytes of a list: its suffix from `start` to `middle`, and its value
+/// from there to `end`.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    part: Part,
+    arrival: Arrival,
+    start: usize,
+    middle: usize,
+    end: usize,
+}
+
+impl ElementList {
+    /// Adds an element. Its arrival is its number, from 1.
+    pub fn push(&mut self, part: Part, suffix: &[u8], value: &[u8]) {
+        let arrival = Arrival(u16::try_from(self.len() + 1).unwrap_or(u16::MAX));
+        let start = self.bytes.len();
+        self.bytes.reserve(suffix.len() + value.len());
+        self.bytes.extend_from_slice(suffix);
+        let middle = self.bytes.len();
+        self.bytes.extend_from_slice(value);
+        self.spans.push(Span { part, arrival, start, middle, end: self.bytes.len() });
+    }
+
+    /// Sorts by part and suffix.
+    pub fn sort(&mut self) {
+        let bytes = &self.bytes;
+        self.spans.sort_unstable_by_key(|span| (span.part, &bytes[span.start..span.middle]));
+    }
+
+    pub fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    pub fn items(&self) -> impl Iterator<Item = (Part, Item<'_>)> {
+        self.spans.iter().map(|&Span { part, arrival, start, middle, end }| {
+            let (suffix, value) = (&self.bytes[start..middle], &self.bytes[middle..end]);
+            (part, Item { suffix, value, arrival })
+        })
+    }
+
+    /// The part and the suffix of each element, and its value.
+    pub fn iter(&self) -> impl Iterator<Item = ((Part, &[u8]), &[u8])> {
+        self.items().map(|(part, item)| ((part, item.suffix), item.value))
+    }
+}

@@ -1,0 +1,210 @@
+//! Turns text into new containers, in one pass.
+
+use super::node::{Container, Entry, Kind, MAX_UNINDEXED, NodeNumber, REFERENCE, hash, require};
+use super::splice::Fill;
+use super::{MAX_DEPTH, Malformed, Meter, Sink, Totals, Tree, scan};
+use crate::elements::{Part, Put, Scattered};
+use crate::json::compact;
+use crate::module::MAX_BODY;
+use crate::packing::write_number;
+use crate::types::Division;
+
+/// Maximum length of a value that stays in the leaf of its parent, in bytes.
+pub(super) const LONGEST_INLINE: usize = 384;
+/// Length of a piece of a string, in bytes. No command changes the middle of a string.
+pub(super) const PIECE: usize = 8 << 10;
+
+/// The hash of a name, the name, and the key of its member.
+pub(super) type Indexed<'t> = (u64, &'t [u8], u64);
+
+/// The leaves of a new container.
+#[derive(Default)]
+struct Leaves {
+    written: Vec<Entry<'static>>,
+    /// The key and the length of each entry of the next leaf.
+    table: Vec<(u64, usize)>,
+    text: Vec<u8>,
+}
+
+impl Leaves {
+    fn entries(&self) -> Vec<Entry<'_>> {
+        let mut end = 0;
+        let entries = self.table.iter().map(|&(key, length)| {
+            end += length;
+            Entry::leaf(key, &self.text[end - length..end])
+        });
+        entries.collect()
+    }
+}
+
+impl<N: Sink> Tree<N> {
+    /// `text` is an array, an object or a string.
+    pub fn build(nodes: N, mut text: &[u8]) -> Result<Totals, N::Error> {
+        let mut tree = Tree { nodes, totals: Totals { length: 0, created: 1 } };
+        tree.build_at(NodeNumber::FIRST, &mut text, 0).map(|()| tree.totals)
+    }
+
+    /// The text of the entry for a value. `name` is empty in an array.
+    pub(super) fn entry(&mut self, name: &[u8], mut value: &[u8]) -> Result<Vec<u8>, N::Error> {
+        let mut entry = Vec::with_capacity(name.len() + value.len().min(LONGEST_INLINE) + 2);
+        if !name.is_empty() {
+            entry.extend_from_slice(name);
+            entry.push(b':');
+        }
+        match value.len() {
+            ..=LONGEST_INLINE => entry.extend_from_slice(value),
+            _ => self.build_child(&mut value, 0, &mut entry)?,
+        }
+        entry.push(b',');
+        Ok(entry)
+    }
+
+    /// Takes a long value from `text`, and appends its reference to `entry`.
+    fn build_child(
+        &mut self,
+        text: &mut &[u8],
+        depth: usize,
+        entry: &mut Vec<u8>,
+    ) -> Result<(), N::Error> {
+        let top = self.allocate(Kind::of(text).ok_or(Malformed)?)?;
+        entry.push(REFERENCE);
+        entry.extend_from_slice(top.0.to_string().as_bytes());
+        self.build_at(top, text, depth)
+    }
+
+    /// Takes a value from `text`, and writes it as a container with this top.
+    pub(super) fn build_at(
+        &mut self,
+        top: NodeNumber,
+        text: &mut &[u8],
+        depth: usize,
+    ) -> Result<(), N::Error> {
+        require(depth < MAX_DEPTH)?;
+        let mut container = Container::empty(top, Kind::of(text).ok_or(Malformed)?);
+        let leaves = match container.kind {
+            Kind::String => self.take_pieces(&mut container, text)?,
+            _ => self.take_children(&mut container, text, depth)?,
+        };
+        self.finish(container, leaves)
+    }
+
+    fn take_pieces(
+        &mut self,
+        string: &mut Container,
+        text: &mut &[u8],
+    ) -> Result<Leaves, N::Error> {
+        let quoted = scan::string_length(text).and_then(|length| text.split_off(..length));
+        let (inner, mut leaves) =
+            (scan::without_quotes(quoted.ok_or(Malformed)?)?, Leaves::default());
+        for piece in inner.chunks(PIECE) {
+            self.push(Kind::String, &mut leaves, Entry::leaf(string.next_key, piece))?;
+            string.next_key += 1;
+        }
+        string.length = scan::unescaped_length(inner);
+        Ok(leaves)
+    }
+
+    fn take_children(
+        &mut self,
+        container: &mut Container,
+        text: &mut &[u8],
+        depth: usize,
+    ) -> Result<Leaves, N::Error> {
+        let (mut leaves, mut names, mut entry) = (Leaves::default(), Vec::new(), Vec::new());
+        let (kind, mut rest) = (container.kind, &text[1..]);
+        while *rest.first().ok_or(Malformed)? != kind.delimiters()[1] {
+            let mut key = 1;
+            entry.clear();
+            if kind == Kind::Object {
+                let (name, value) = scan::split_name(rest)?;
+                entry.extend_from_slice(&rest[..=name.len()]);
+                (key, rest) = (names.len() as u64, value);
+                names.push((hash(name), name, key));
+            }
+            match scan::child_length(&rest[..rest.len().min(LONGEST_INLINE + 1)]) {
+                Some(length @ 1..) => {
+                    entry.extend_from_slice(&rest[..length]);
+                    rest = &rest[length..];
+                }
+                _ => self.build_child(&mut rest, depth + 1, &mut entry)?,
+            }
+            entry.push(b',');
+            self.push(kind, &mut leaves, Entry::leaf(key, &entry))?;
+            rest = rest.strip_prefix(b",").unwrap_or(rest);
+        }
+        *text = &rest[1..];
+        names.sort_unstable();
+        require(names.windows(2).all(|pair| pair[0].0 != pair[1].0 || pair[0].1 != pair[1].1))?;
+        (container.length, container.next_key) = (names.len() as u64, names.len() as u64);
+        if container.length > MAX_UNINDEXED && !leaves.written.is_empty() {
+            container.names = Some(self.build_index(&names)?);
+        }
+        Ok(leaves)
+    }
+
+    /// `names` must be sorted.
+    pub(super) fn build_index(&mut self, names: &[Indexed<'_>]) -> Result<NodeNumber, N::Error> {
+        let (top, mut leaves, mut keys) =
+            (self.allocate(Kind::Names)?, Leaves::default(), Vec::new());
+        for group in names.chunk_by(|one, other| one.0 == other.0) {
+            keys.clear();
+            group.iter().for_each(|(.., key)| write_number(&mut keys, *key));
+            self.push(Kind::Names, &mut leaves, Entry::leaf(group[0].0, &keys))?;
+        }
+        self.finish(Container::empty(top, Kind::Names), leaves).map(|()| top)
+    }
+
+    fn push(&mut self, kind: Kind, leaves: &mut Leaves, entry: Entry<'_>) -> Result<(), N::Error> {
+        if leaves.text.len() + leaves.table.len() + entry.size() > kind.capacity(0) {
+            self.flush(kind, leaves)?;
+        }
+        leaves.table.push((entry.key, entry.text.len()));
+        leaves.text.extend_from_slice(entry.text);
+        Ok(())
+    }
+
+    fn flush(&mut self, kind: Kind, leaves: &mut Leaves) -> Result<(), N::Error> {
+        let links = self.write_level((kind, 0), None, &leaves.entries(), Fill::Dense)?;
+        leaves.written.extend(links);
+        leaves.table.clear();
+        leaves.text.clear();
+        Ok(())
+    }
+
+    fn finish(&mut self, mut container: Container, mut leaves: Leaves) -> Result<(), N::Error> {
+        if leaves.written.is_empty() {
+            return self.write_top(&mut container, 0, &leaves.entries(), Fill::Dense);
+        }
+        self.flush(container.kind, &mut leaves)?;
+        self.write_top(&mut container, 1, &leaves.written, Fill::Even)
+    }
+}
+
+struct Scatter<'s, 'p>(&'s mut Put<'p>);
+
+impl Meter for Scatter<'_, '_> {
+    type Error = Malformed;
+}
+
+impl Sink for Scatter<'_, '_> {
+    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Malformed> {
+        node.map(|node| (self.0)(Part::Nodes, &number.suffix(), node)).ok_or(Malformed)
+    }
+}
+
+/// Calls `put` with the nodes for a text that a command has printed.
+pub fn scatter(text: &[u8], put: &mut Put<'_>) -> Division {
+    let fits = (LONGEST_INLINE..=MAX_BODY).contains(&text.len());
+    match fits.then(|| Tree::build(Scatter(put), text)) {
+        Some(Ok(totals)) => Division::with_header(totals.header()),
+        _ => Division::new(Scattered::No, None),
+    }
+}
+
+/// A text from outside may have spaces, or repeat a name. It then stays one record until a command
+/// prints it.
+pub(crate) fn scatter_unchecked_text(text: &[u8], put: &mut Put<'_>) -> Division {
+    let is_canonical = compact::from_text(text).is_some_and(|compact| compact == text)
+        && scatter(text, &mut |_, _, _| ()).scattered == Scattered::Yes;
+    if is_canonical { scatter(text, put) } else { Division::new(Scattered::No, None) }
+}

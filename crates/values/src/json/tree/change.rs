@@ -1,0 +1,167 @@
+//! Adds, replaces and removes the children of one container.
+
+use std::ops::Range;
+
+use super::build::{LONGEST_INLINE, PIECE};
+use super::node::{
+    Container, Entry, Kind, MAX_UNINDEXED, Node, NodeNumber, hash, require, take_reference,
+};
+use super::splice::Splice;
+use super::{MAX_DEPTH, Malformed, Sink, Source, Tree, scan};
+use crate::packing::write_number;
+
+impl<N: Source + Sink> Tree<N> {
+    /// Gives a container another text, but keeps the number of its top.
+    pub(super) fn rebuild(
+        &mut self,
+        container: &Container,
+        mut text: &[u8],
+    ) -> Result<(), N::Error> {
+        self.free(container.top, 0)?;
+        self.build_at(container.top, &mut text, 0)
+    }
+
+    /// In an array, `key` is an index, and `name` is empty.
+    pub(super) fn replace(
+        &mut self,
+        container: &mut Container,
+        (key, name): (u64, &[u8]),
+        value: &[u8],
+    ) -> Result<(), N::Error> {
+        let entry = self.entry(name, value)?;
+        let insert = &[Entry::leaf(if container.kind == Kind::Array { 1 } else { key }, &entry)];
+        let removed = self.splice(container, Splice { key, remove: 1, insert })?;
+        self.free_children(&removed.text, 0)?;
+        self.index_if_large(container)
+    }
+
+    pub(super) fn insert_items(
+        &mut self,
+        array: &mut Container,
+        index: u64,
+        items: &[&[u8]],
+    ) -> Result<(), N::Error> {
+        self.nodes.count(items.len() * 4 * size_of::<Entry<'_>>())?;
+        let texts =
+            items.iter().map(|item| self.entry(b"", item)).collect::<Result<Vec<_>, _>>()?;
+        let entries: Vec<_> = texts.iter().map(|text| Entry::leaf(1, text)).collect();
+        self.splice(array, Splice { key: index, remove: 0, insert: &entries }).map(drop)
+    }
+
+    pub(super) fn remove_items(
+        &mut self,
+        array: &mut Container,
+        range: Range<u64>,
+    ) -> Result<(), N::Error> {
+        let mut remove = range.end.saturating_sub(range.start) as usize;
+        while remove > 0 {
+            let removed = self.splice(array, Splice { key: range.start, remove, insert: &[] })?;
+            require(removed.count > 0)?;
+            self.free_children(&removed.text, 0)?;
+            remove -= removed.count;
+        }
+        Ok(())
+    }
+
+    /// The name must be new.
+    pub(super) fn add_member(
+        &mut self,
+        object: &mut Container,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<(), N::Error> {
+        let (key, entry) = (object.next_key, self.entry(name, value)?);
+        (object.length, object.next_key) = (object.length + 1, key + 1);
+        self.splice(object, Splice { key, remove: 0, insert: &[Entry::leaf(key, &entry)] })?;
+        self.change_index(object, name, |keys| keys.push(key))?;
+        self.index_if_large(object)
+    }
+
+    pub(super) fn remove_member(
+        &mut self,
+        object: &mut Container,
+        name: &[u8],
+    ) -> Result<(), N::Error> {
+        let (key, _) = self.find(object, name)?.ok_or(Malformed)?;
+        object.length = object.length.checked_sub(1).ok_or(Malformed)?;
+        let removed = self.splice(object, Splice { key, remove: 1, insert: &[] })?;
+        self.free_children(&removed.text, 0)?;
+        self.change_index(object, name, |keys| keys.retain(|other| *other != key))
+    }
+
+    /// `suffix` has escapes, but no quotes.
+    pub(super) fn extend_string(
+        &mut self,
+        string: &mut Container,
+        suffix: &[u8],
+    ) -> Result<(), N::Error> {
+        self.nodes.count(suffix.len())?;
+        let last_key = string.next_key.saturating_sub(1);
+        let (key, remove, mut text) = match self.get(string.top, last_key)? {
+            Some(last) if last.len() < LONGEST_INLINE => (last_key, 1, last),
+            _ => (string.next_key, 0, Vec::new()),
+        };
+        text.extend_from_slice(suffix);
+        let pieces: Vec<_> =
+            (key..).zip(text.chunks(PIECE)).map(|(key, it)| Entry::leaf(key, it)).collect();
+        string.next_key = key + pieces.len() as u64;
+        string.length += scan::unescaped_length(suffix);
+        self.splice(string, Splice { key, remove, insert: &pieces }).map(drop)
+    }
+
+    fn change_index(
+        &mut self,
+        object: &Container,
+        name: &[u8],
+        change: impl FnOnce(&mut Vec<u64>),
+    ) -> Result<(), N::Error> {
+        let Some(index) = object.names else { return Ok(()) };
+        let key = hash(name);
+        let (mut keys, mut text) = (self.keys_with_hash(index, key)?, Vec::new());
+        let remove = keys.len().min(1);
+        change(&mut keys);
+        keys.iter().for_each(|key| write_number(&mut text, *key));
+        let entry = (!text.is_empty()).then(|| Entry::leaf(key, &text));
+        let splice = Splice { key, remove, insert: entry.as_slice() };
+        self.splice(&mut Container::empty(index, Kind::Names), splice).map(drop)
+    }
+
+    fn index_if_large(&mut self, object: &mut Container) -> Result<(), N::Error> {
+        if object.kind != Kind::Object
+            || object.names.is_some()
+            || object.length <= MAX_UNINDEXED
+            || Node::parse(object.top, &self.nodes.read(object.top)?)?.height == 0
+        {
+            return Ok(());
+        }
+        let mut members = Vec::new();
+        self.each_entry(object.top, |entry| {
+            scan::split_name(entry.text).map(|(name, _)| members.push((name.to_vec(), entry.key)))
+        })?;
+        let mut names: Vec<_> =
+            members.iter().map(|(name, key)| (hash(name), &name[..], *key)).collect();
+        names.sort_unstable();
+        object.names = Some(self.build_index(&names)?);
+        self.splice(object, Splice { key: 0, remove: 0, insert: &[] }).map(drop)
+    }
+
+    /// Removes the containers to which these entries refer.
+    fn free_children(&mut self, mut text: &[u8], depth: usize) -> Result<(), N::Error> {
+        while let Some((_, top)) = take_reference(&mut text)? {
+            self.free(top, depth)?;
+        }
+        Ok(())
+    }
+
+    fn free(&mut self, top: NodeNumber, depth: usize) -> Result<(), N::Error> {
+        require(depth < MAX_DEPTH)?;
+        self.each_node(top, &mut |tree, node| {
+            tree.subtract(node)?;
+            tree.nodes.write(node.number, None)?;
+            if let Some(index) = node.container.and_then(|it| it.names) {
+                tree.free(index, depth + 1)?;
+            }
+            if node.kind.has_values() { tree.free_children(node.text, depth + 1) } else { Ok(()) }
+        })
+    }
+}

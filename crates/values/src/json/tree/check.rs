@@ -1,0 +1,77 @@
+//! Checks that all nodes of a document agree with each other.
+
+use std::collections::BTreeSet;
+
+use super::gathered::Cursor;
+use super::node::{Container, Kind, Node, NodeNumber, require, take_reference};
+use super::splice::count_items;
+use super::{Gathered, Malformed, Source, Tree, scan};
+use crate::elements::{self, Contradiction};
+use crate::json::compact;
+
+impl Gathered {
+    /// Also needs the nodes of the indexes.
+    pub(crate) fn check(&mut self) -> Result<(), Contradiction> {
+        let is_json = self.text().is_ok_and(|text| compact::from_text(&text).is_some());
+        elements::require(is_json, "its nodes do not form a document")?;
+        let reached =
+            self.tree().check().map_err(|_| "its counts or its indexes of names are wrong")?;
+        elements::require(reached == self.places.len(), "it has a node outside of the document")
+    }
+}
+
+impl Tree<Cursor<'_>> {
+    /// Returns the number of nodes.
+    fn check(&mut self) -> Result<usize, Malformed> {
+        let (mut tops, mut reached) = (vec![NodeNumber::FIRST], BTreeSet::new());
+        while let Some(top) = tops.pop() {
+            self.each_node(top, &mut |tree, node| {
+                require(reached.insert(node.number) && node.number.0 >> 1 < tree.totals.created)?;
+                let mut text = if node.kind.has_values() { node.text } else { &[] };
+                while let Some((_, child)) = take_reference(&mut text)? {
+                    tops.push(child);
+                }
+                if node.kind == Kind::Array && node.height > 0 {
+                    for link in node.entries()? {
+                        let child = Node::parse(link.child, tree.nodes.read(link.child)?)?;
+                        require(count_items(&child.entries()?) == link.key)?;
+                    }
+                }
+                Ok(())
+            })?;
+            let container = self.container(top)?;
+            self.check_entries(&container)?;
+            tops.extend(container.names);
+        }
+        Ok(reached.len())
+    }
+
+    fn check_entries(&mut self, container: &Container) -> Result<(), Malformed> {
+        let (mut length, mut string) = (0, Vec::new());
+        self.each_node(container.top, &mut |tree, node| {
+            for entry in node.entries()?.iter().filter(|_| node.height == 0) {
+                length += u64::from(node.kind.has_values());
+                if node.kind == Kind::Object {
+                    let found = tree.find(container, scan::split_name(entry.text)?.0)?;
+                    require(
+                        found.is_some_and(|(key, _)| key == entry.key && key < container.next_key),
+                    )?;
+                } else if node.kind == Kind::String {
+                    require(entry.key < container.next_key)?;
+                    string.extend_from_slice(entry.text);
+                }
+            }
+            Ok(())
+        })?;
+        if let Some(index) = container.names {
+            let mut keys = 0;
+            self.each_entry(index, |entry| {
+                // Each varint has one such byte.
+                keys += entry.text.iter().filter(|byte| **byte < 0x80).count() as u64;
+                Ok(())
+            })?;
+            require(keys == length)?;
+        }
+        require(length + scan::unescaped_length(&string) == container.length)
+    }
+}

@@ -1,0 +1,74 @@
+//! The changes of a tree as commands, for replicas and the change stream.
+//!
+//! Releases of Redis differ in the details of paths. So these paths have only names without escapes,
+//! and indexes from the start.
+
+use std::borrow::Cow;
+
+use aryavarth_resp::{Command, cmd};
+
+/// Maximum length of a path that this server accepts, in bytes.
+const MAX_PATH_LENGTH: usize = 64 << 10;
+/// Approximate length of a command besides its arguments, in bytes.
+const OVERHEAD: usize = 48;
+
+/// A step from a container to a child.
+#[derive(Clone, Debug)]
+pub enum Place<'t> {
+    Member(Cow<'t, [u8]>),
+    Item(u64),
+}
+
+pub struct Description<'k> {
+    key: &'k [u8],
+    /// `None` if the whole document must describe the changes.
+    pub commands: Option<Vec<Command>>,
+    room: usize,
+}
+
+impl<'k> Description<'k> {
+    /// Keeps no commands if they are longer than `room` bytes.
+    pub fn new(key: &'k [u8], room: usize) -> Description<'k> {
+        Description { key, commands: (room > 0).then(Vec::new), room }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        name: &str,
+        places: &[Place<'_>],
+        numbers: &[u64],
+        values: &[&[u8]],
+    ) {
+        let Some(mut commands) = self.commands.take() else { return };
+        let Some(path) = path(places) else { return };
+        let length: usize = values.iter().map(|value| value.len()).sum();
+        let Some(room) = self.room.checked_sub(OVERHEAD + self.key.len() + path.len() + length)
+        else {
+            return;
+        };
+        let command =
+            numbers.iter().copied().fold(cmd(name).arg(self.key).arg(path), Command::number);
+        commands.push(values.iter().fold(command, Command::arg));
+        (self.commands, self.room) = (Some(commands), room);
+    }
+}
+
+fn path(places: &[Place<'_>]) -> Option<String> {
+    let mut path = String::from("$");
+    for place in places {
+        path += &match place {
+            Place::Item(index) => format!("[{index}]"),
+            Place::Member(name) if name.len() > MAX_PATH_LENGTH => return None,
+            Place::Member(name) => {
+                let name: String = serde_json::from_slice(name).ok()?;
+                // RedisJSON drops spaces next to the quotes.
+                if name.starts_with(' ') || name.ends_with(' ') {
+                    return None;
+                }
+                let quote = ['"', '\''].into_iter().find(|it| !name.contains([*it, '\\', '\0']))?;
+                format!("[{quote}{name}{quote}]")
+            }
+        };
+    }
+    (path.len() <= MAX_PATH_LENGTH).then_some(path)
+}

@@ -1,0 +1,263 @@
+//! Compares the text of an excerpt before and after a command, and writes the difference.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::build::LONGEST_INLINE;
+use super::node::{Container, Kind, require};
+use super::{Child, Description, MAX_DEPTH, Malformed, Place, Sink, Source, Tree, scan};
+
+/// A container is rebuilt if it has more changes than this, and one for each so many bytes.
+const MANY_CHANGES: usize = 16;
+const BYTES_OF_CHANGE: usize = 128;
+/// Maximum number of items in one command of a description.
+const ITEMS_OF_COMMAND: usize = 1024;
+
+/// The part of a container that a text has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Excerpt {
+    Whole,
+    /// Some members of an object, or consecutive items from this index on, or the end of a string.
+    /// Each child is whole.
+    Children(u64),
+    /// Some members of an object. The same holds for the objects among them.
+    Sparse,
+    /// No items of an array. The update removes all but those in the range.
+    Trimmed(Range<u64>),
+}
+
+/// The text before and after.
+type Texts<'t> = (&'t [u8], &'t [u8]);
+
+/// Indexes are those of the new text.
+enum ItemChange<'t> {
+    Remove { at: usize, count: u64 },
+    Insert(Range<usize>),
+    Update(usize, Texts<'t>),
+}
+
+struct Difference<'d, 'k, 't, N> {
+    tree: &'d mut Tree<N>,
+    description: &'d mut Description<'k>,
+    path: Vec<Place<'t>>,
+}
+
+impl<N: Source + Sink> Tree<N> {
+    /// Changes the container at `path`. Both texts must have its kind.
+    pub fn update<'t>(
+        &mut self,
+        (container, path): (Container, Vec<Place<'t>>),
+        excerpt: &Excerpt,
+        texts: Texts<'t>,
+        description: &mut Description<'_>,
+    ) -> Result<(), N::Error> {
+        Difference { tree: self, description, path }.update(container, excerpt, texts)
+    }
+}
+
+impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
+    fn update(
+        &mut self,
+        container: Container,
+        excerpt: &Excerpt,
+        (old, new): Texts<'t>,
+    ) -> Result<(), N::Error> {
+        require(self.path.len() < MAX_DEPTH && Kind::of(new) == Some(container.kind))?;
+        self.tree.nodes.count(old.len() + new.len())?;
+        match (excerpt, container.kind) {
+            (Excerpt::Trimmed(kept), _) => self.trim(container, kept),
+            _ if old == new => Ok(()),
+            (_, Kind::Array) => self.update_array(container, excerpt, (old, new)),
+            (_, Kind::Object) => self.update_object(container, excerpt, (old, new)),
+            _ => self.update_string(container, (old, new)),
+        }
+    }
+
+    fn rebuild(&mut self, container: &Container, text: &[u8]) -> Result<(), N::Error> {
+        self.description.add("JSON.SET", &self.path, &[], &[text]);
+        self.tree.rebuild(container, text)
+    }
+
+    fn trim(&mut self, mut array: Container, kept: &Range<u64>) -> Result<(), N::Error> {
+        if kept.is_empty() {
+            return self.rebuild(&array, b"[]");
+        }
+        self.description.add("JSON.ARRTRIM", &self.path, &[kept.start, kept.end - 1], &[]);
+        let behind = kept.end..array.length;
+        self.tree.remove_items(&mut array, behind)?;
+        self.tree.remove_items(&mut array, 0..kept.start)
+    }
+
+    fn update_string(
+        &mut self,
+        mut string: Container,
+        (old, new): Texts<'t>,
+    ) -> Result<(), N::Error> {
+        let Some(suffix) = scan::without_quotes(new)?.strip_prefix(scan::without_quotes(old)?)
+        else {
+            return self.rebuild(&string, new);
+        };
+        self.description.add(
+            "JSON.STRAPPEND",
+            &self.path,
+            &[],
+            &[&[b"\"", suffix, b"\""].concat()],
+        );
+        self.tree.extend_string(&mut string, suffix)
+    }
+
+    fn update_array(
+        &mut self,
+        mut array: Container,
+        excerpt: &Excerpt,
+        texts: Texts<'t>,
+    ) -> Result<(), N::Error> {
+        let (old, new) = (scan::children(texts.0)?, scan::children(texts.1)?);
+        let (changes, count) = compare_items(&old, &new);
+        // `JSON.DEL` of the last child of the root would remove the key on a replica.
+        if old.len() as u64 == array.length && (new.is_empty() || are_many(count, texts.1)) {
+            return self.rebuild(&array, texts.1);
+        }
+        let start = if let Excerpt::Children(start) = excerpt { *start } else { 0 };
+        for change in changes {
+            match change {
+                ItemChange::Remove { at, count } => {
+                    let index = start + at as u64;
+                    (0..count).for_each(|_| self.describe("JSON.DEL", Place::Item(index), &[]));
+                    self.tree.remove_items(&mut array, index..index + count)?;
+                }
+                ItemChange::Insert(range) => {
+                    let indexes = (start + range.start as u64..).step_by(ITEMS_OF_COMMAND);
+                    for (index, items) in indexes.zip(new[range].chunks(ITEMS_OF_COMMAND)) {
+                        self.description.add("JSON.ARRINSERT", &self.path, &[index], items);
+                        self.tree.insert_items(&mut array, index, items)?;
+                    }
+                }
+                ItemChange::Update(at, texts) => {
+                    let index = start + at as u64;
+                    let child = self.tree.item(&array, index)?;
+                    if !self.update_child(Place::Item(index), &child, &Excerpt::Whole, texts)? {
+                        self.tree.replace(&mut array, (index, b""), texts.1)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn update_object(
+        &mut self,
+        mut object: Container,
+        excerpt: &Excerpt,
+        texts: Texts<'t>,
+    ) -> Result<(), N::Error> {
+        let (old, new) = (members(texts.0)?, members(texts.1)?);
+        // Members keep their order, and new ones follow.
+        let (mut added, mut changed, mut removed) = (&new[..], Vec::new(), BTreeSet::new());
+        for &(name, before) in &old {
+            match added.split_first() {
+                Some((&(other, after), rest)) if other == name => {
+                    changed.extend((before != after).then_some((name, (before, after))));
+                    added = rest;
+                }
+                _ => _ = removed.insert(name),
+            }
+        }
+        let has_all = old.len() as u64 == object.length;
+        let is_whole = has_all && *excerpt != Excerpt::Sparse;
+        let is_reordered = added.iter().any(|(name, _)| removed.contains(name));
+        require(is_whole || !is_reordered)?;
+        let count = added.len() + changed.len() + removed.len();
+        if is_reordered || (has_all && new.is_empty()) || (is_whole && are_many(count, texts.1)) {
+            return self.rebuild(&object, texts.1);
+        }
+        let inner = if *excerpt == Excerpt::Sparse { excerpt } else { &Excerpt::Whole };
+        for (name, texts) in changed {
+            let (key, entry) = self.tree.find(&object, name)?.ok_or(Malformed)?;
+            let child = self.tree.child(entry, name.len() + 1)?;
+            if !self.update_child(Place::Member(name.into()), &child, inner, texts)? {
+                self.tree.replace(&mut object, (key, name), texts.1)?;
+            }
+        }
+        for &(name, value) in added {
+            self.describe("JSON.SET", Place::Member(name.into()), &[value]);
+            self.tree.add_member(&mut object, name, value)?;
+        }
+        // Last, because a replica would remove a key whose root is empty in between.
+        for name in removed {
+            self.describe("JSON.DEL", Place::Member(name.into()), &[]);
+            self.tree.remove_member(&mut object, name)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if it has only described the change: the caller must replace the child.
+    fn update_child(
+        &mut self,
+        place: Place<'t>,
+        child: &Child,
+        excerpt: &Excerpt,
+        (old, new): Texts<'t>,
+    ) -> Result<bool, N::Error> {
+        let kind = Kind::of(new);
+        let is_sparse = *excerpt == Excerpt::Sparse && kind == Some(Kind::Object);
+        match child {
+            Child::Long(it)
+                if kind == Some(it.kind) && (is_sparse || new.len() > LONGEST_INLINE) =>
+            {
+                self.path.push(place);
+                self.update(*it, excerpt, (old, new))?;
+                self.path.pop();
+                Ok(true)
+            }
+            _ => {
+                self.describe("JSON.SET", place, &[new]);
+                Ok(false)
+            }
+        }
+    }
+
+    fn describe(&mut self, command: &str, child: Place<'t>, values: &[&[u8]]) {
+        self.path.push(child);
+        self.description.add(command, &self.path, &[], values);
+        self.path.pop();
+    }
+}
+
+fn are_many(changes: usize, text: &[u8]) -> bool {
+    changes > MANY_CHANGES.max(text.len() / BYTES_OF_CHANGE)
+}
+
+/// The name and the value of a member.
+type Member<'t> = (&'t [u8], &'t [u8]);
+
+fn members(text: &[u8]) -> Result<Vec<Member<'_>>, Malformed> {
+    scan::children(text)?.into_iter().map(scan::split_name).collect()
+}
+
+/// The changes, and the number of items that they affect. That is minimal if a command has only
+/// inserted, only removed or only changed items.
+fn compare_items<'t>(mut old: &[&'t [u8]], new: &[&'t [u8]]) -> (Vec<ItemChange<'t>>, usize) {
+    let (mut changes, mut total, mut next) = (Vec::new(), 0, 0);
+    while !old.is_empty() || next < new.len() {
+        let (left, differs) = (new.len() - next, old.first() != new.get(next));
+        total += usize::from(differs);
+        if differs && old.len() > left {
+            match changes.last_mut() {
+                Some(ItemChange::Remove { at, count }) if *at == next => *count += 1,
+                _ => changes.push(ItemChange::Remove { at: next, count: 1 }),
+            }
+            old = &old[1..];
+        } else if differs && old.len() < left {
+            match changes.last_mut() {
+                Some(ItemChange::Insert(range)) if range.end == next => range.end += 1,
+                _ => changes.push(ItemChange::Insert(next..next + 1)),
+            }
+            next += 1;
+        } else {
+            changes.extend(differs.then_some(ItemChange::Update(next, (old[0], new[next]))));
+            (old, next) = (&old[1..], next + 1);
+        }
+    }
+    (changes, total)
+}

@@ -1,0 +1,224 @@
+//! Finds members and items, and assembles their text.
+
+use std::ops::Range;
+
+use super::node::{Container, Entry, Kind, Node, NodeNumber, hash, require, take_reference};
+use super::{MAX_DEPTH, Malformed, Source, Tree, scan};
+use crate::packing::read_number;
+
+/// The value of a member or an item.
+pub enum Child {
+    Short(Vec<u8>),
+    Long(Container),
+}
+
+/// The key and the text of an entry.
+pub(super) type OwnedEntry = (u64, Vec<u8>);
+
+type Visit<'v, N, E> = dyn FnMut(&mut Tree<N>, &Node<'_>) -> Result<(), E> + 'v;
+
+impl<N: Source> Tree<N> {
+    pub fn container(&mut self, top: NodeNumber) -> Result<Container, N::Error> {
+        Ok(Node::parse(top, &self.nodes.read(top)?)?.container.ok_or(Malformed)?)
+    }
+
+    pub fn member(&mut self, object: &Container, name: &[u8]) -> Result<Option<Child>, N::Error> {
+        self.find(object, name)?.map(|(_, entry)| self.child(entry, name.len() + 1)).transpose()
+    }
+
+    /// The item must exist.
+    pub fn item(&mut self, array: &Container, index: u64) -> Result<Child, N::Error> {
+        let entry =
+            self.read_leaf(array.top, index, |from| from.first().map(|it| it.text.to_vec()))?;
+        self.child(entry.ok_or(Malformed)?, 0)
+    }
+
+    /// The text of an array with these items, which must exist.
+    pub fn items(&mut self, array: &Container, mut range: Range<u64>) -> Result<Vec<u8>, N::Error> {
+        let mut text = vec![b'['];
+        while !range.is_empty() {
+            let (count, entries) = self.read_leaf(array.top, range.start, |from| {
+                let entries = from.iter().take((range.end - range.start) as usize);
+                (entries.len(), entries.flat_map(|it| it.text).copied().collect::<Vec<u8>>())
+            })?;
+            require(count > 0)?;
+            self.expand(&entries, 0, &mut text)?;
+            range.start += count as u64;
+        }
+        Kind::Array.close(&mut text);
+        Ok(text)
+    }
+
+    /// The text of an object with the same names, whose values are all 0.
+    pub fn names(&mut self, object: &Container) -> Result<Vec<u8>, N::Error> {
+        let mut text = vec![b'{'];
+        self.each_entry(object.top, |entry| {
+            text.extend(scan::split_name(entry.text)?.0.iter().chain(b":0,"));
+            Ok(())
+        })?;
+        Kind::Object.close(&mut text);
+        Ok(text)
+    }
+
+    /// Appends the whole text of a value.
+    pub fn print(&mut self, value: &Child, into: &mut Vec<u8>) -> Result<(), N::Error> {
+        match value {
+            Child::Short(text) => self.append(text, into),
+            Child::Long(container) => self.print_at(container.top, 0, into),
+        }
+    }
+
+    pub(super) fn print_at(
+        &mut self,
+        top: NodeNumber,
+        depth: usize,
+        into: &mut Vec<u8>,
+    ) -> Result<(), N::Error> {
+        let bytes = self.nodes.read(top)?;
+        let top = Node::parse(top, &bytes)?;
+        require(depth < MAX_DEPTH && top.container.is_some() && top.kind != Kind::Names)?;
+        into.push(top.kind.delimiters()[0]);
+        self.visit(&top, &mut |tree, node| match node.kind {
+            Kind::String => tree.append(node.text, into),
+            _ => tree.expand(node.text, depth + 1, into),
+        })?;
+        top.kind.close(into);
+        Ok(())
+    }
+
+    fn expand(
+        &mut self,
+        mut text: &[u8],
+        depth: usize,
+        into: &mut Vec<u8>,
+    ) -> Result<(), N::Error> {
+        while let Some((before, top)) = take_reference(&mut text)? {
+            self.append(before, into)?;
+            self.print_at(top, depth, into)?;
+        }
+        self.append(text, into)
+    }
+
+    fn append(&mut self, text: &[u8], into: &mut Vec<u8>) -> Result<(), N::Error> {
+        // Malformed nodes could refer to the same container many times.
+        require(into.len() + text.len() <= self.totals.length)?;
+        if into.capacity() - into.len() < text.len() {
+            self.nodes.count(into.capacity().max(text.len()))?;
+        }
+        into.extend_from_slice(text);
+        Ok(())
+    }
+
+    /// The value that begins at byte `start` of an entry.
+    pub(super) fn child(&mut self, mut entry: Vec<u8>, start: usize) -> Result<Child, N::Error> {
+        require(entry.pop() == Some(b',') && start < entry.len())?;
+        entry.drain(..start);
+        match take_reference(&mut &entry[..])? {
+            Some((_, top)) => self.container(top).map(Child::Long),
+            None => Ok(Child::Short(entry)),
+        }
+    }
+
+    pub(super) fn find(
+        &mut self,
+        object: &Container,
+        name: &[u8],
+    ) -> Result<Option<OwnedEntry>, N::Error> {
+        let Some(index) = object.names else {
+            let mut found = None;
+            self.each_entry(object.top, |entry| {
+                if entry.text.starts_with(name) {
+                    found = Some((entry.key, entry.text.to_vec()));
+                }
+                Ok(())
+            })?;
+            return Ok(found);
+        };
+        for key in self.keys_with_hash(index, hash(name))? {
+            let entry = self.get(object.top, key)?.ok_or(Malformed)?;
+            if entry.starts_with(name) {
+                return Ok(Some((key, entry)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn keys_with_hash(
+        &mut self,
+        index: NodeNumber,
+        hash: u64,
+    ) -> Result<Vec<u64>, N::Error> {
+        let entry = self.get(index, hash)?.unwrap_or_default();
+        let mut rest = &entry[..];
+        Ok(std::iter::from_fn(|| read_number(&mut rest)).collect())
+    }
+
+    /// The text of the entry with this key, in any container but an array.
+    pub(super) fn get(&mut self, top: NodeNumber, key: u64) -> Result<Option<Vec<u8>>, N::Error> {
+        self.read_leaf(top, key, |from| {
+            from.first().filter(|it| it.key == key).map(|it| it.text.to_vec())
+        })
+    }
+
+    /// Calls `take` with the entries from `key` to the end of its leaf.
+    fn read_leaf<R>(
+        &mut self,
+        mut number: NodeNumber,
+        mut key: u64,
+        take: impl FnOnce(&[Entry<'_>]) -> R,
+    ) -> Result<R, N::Error> {
+        let mut above = u8::MAX;
+        loop {
+            let bytes = self.nodes.read(number)?;
+            let node = Node::parse(number, &bytes)?;
+            require(node.height < above)?;
+            let entries = node.entries()?;
+            let (at, below) = node.locate(&entries, key);
+            if node.height == 0 {
+                return Ok(take(&entries[at..]));
+            }
+            (number, key, above) = (entries[at].child, below, node.height);
+        }
+    }
+
+    pub(super) fn each_entry(
+        &mut self,
+        top: NodeNumber,
+        mut show: impl FnMut(Entry<'_>) -> Result<(), Malformed>,
+    ) -> Result<(), N::Error> {
+        let mut left = self.totals.length;
+        self.each_node(top, &mut |_, node| {
+            if node.height == 0 {
+                // Malformed branches could refer to the same leaf many times.
+                left = left.checked_sub(1).ok_or(Malformed)?;
+                node.entries()?.into_iter().try_for_each(&mut show)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Visits the nodes of one container in order, each branch before its children.
+    pub(super) fn each_node(
+        &mut self,
+        top: NodeNumber,
+        visit: &mut Visit<'_, N, N::Error>,
+    ) -> Result<(), N::Error> {
+        let bytes = self.nodes.read(top)?;
+        self.visit(&Node::parse(top, &bytes)?, visit)
+    }
+
+    fn visit(
+        &mut self,
+        node: &Node<'_>,
+        visit: &mut Visit<'_, N, N::Error>,
+    ) -> Result<(), N::Error> {
+        visit(self, node)?;
+        if node.height > 0 {
+            for Entry { child, .. } in node.entries()? {
+                let bytes = self.nodes.read(child)?;
+                self.visit(&node.parse_child(child, &bytes)?, visit)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! Finds the ends of values in compact text, without parsing them.
+
+use super::Malformed;
+
+/// The length of the value or the member at the start of `text`. `None` unless a comma or a closing
+/// bracket follows it.
+pub(super) fn child_length(text: &[u8]) -> Option<usize> {
+    let (mut at, mut depth) = (0, 0_usize);
+    loop {
+        match text.get(at)? {
+            b'"' => at += string_length(&text[at..])? - 1,
+            b',' | b']' | b'}' if depth == 0 => return Some(at),
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth -= 1,
+            _ => {}
+        }
+        at += 1;
+    }
+}
+
+/// The length of the string at the start of `text`, with its quotes.
+pub(super) fn string_length(text: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += memchr::memchr2(b'"', b'\\', text.get(at..)?)?;
+        if text[at] == b'"' {
+            return Some(at + 1);
+        }
+        at += 2;
+    }
+}
+
+/// The name at the start of `text`, and all behind its colon.
+pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
+    let (name, rest) = text.split_at(string_length(text).ok_or(Malformed)?);
+    Ok((name, rest.strip_prefix(b":").ok_or(Malformed)?))
+}
+
+/// The items of an array, or the members of an object.
+pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, Malformed> {
+    let (mut rest, mut children) = (text.get(1..).ok_or(Malformed)?, Vec::new());
+    while rest.len() > 1 {
+        let length = child_length(rest).ok_or(Malformed)?;
+        children.push(&rest[..length]);
+        rest = &rest[length + 1..];
+    }
+    Ok(children)
+}
+
+pub(super) fn without_quotes(text: &[u8]) -> Result<&[u8], Malformed> {
+    if let [b'"', inner @ .., b'"'] = text { Ok(inner) } else { Err(Malformed) }
+}
+
+/// Only characters of one byte have escapes in compact text.
+pub(super) fn unescaped_length(mut text: &[u8]) -> u64 {
+    let mut length = 0;
+    while let Some(at) = memchr::memchr(b'\\', text) {
+        let escape = if text.get(at + 1) == Some(&b'u') { 6 } else { 2 };
+        (length, text) = (length + at + 1, text.get(at + escape..).unwrap_or_default());
+    }
+    (length + text.len()) as u64
+}

@@ -1,0 +1,122 @@
+//! Malformed nodes and texts. The tests of the commands compare trees with whole documents.
+
+use std::collections::BTreeMap;
+
+use aryavarth_topology::Slot;
+
+use super::*;
+use crate::elements::{ElementRef, Part, Scattered};
+
+type Nodes = BTreeMap<NodeNumber, Vec<u8>>;
+
+impl Meter for &mut Nodes {
+    type Error = Malformed;
+}
+
+impl Source for &mut Nodes {
+    type Bytes = Vec<u8>;
+
+    fn read(&mut self, number: NodeNumber) -> Result<Vec<u8>, Malformed> {
+        self.get(&number).cloned().ok_or(Malformed)
+    }
+}
+
+impl Sink for &mut Nodes {
+    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Malformed> {
+        self.remove(&number);
+        self.extend(node.map(|node| (number, node.to_vec())));
+        Ok(())
+    }
+}
+
+fn check(nodes: &Nodes, totals: Totals) -> Result<(), &'static str> {
+    let (id, mut gathered) = (CollectionId::new(Slot::of(b"k"), 1), Gathered::new(totals));
+    for (number, value) in nodes {
+        gathered.add(ElementRef { key: &id.key(Part::Nodes, &number.suffix()), value });
+    }
+    gathered.check()
+}
+
+fn document(size: usize) -> Vec<u8> {
+    let members: Vec<_> = (size..2 * size).map(|it| format!("\"m{it}\":{it}")).collect();
+    let (items, string) = ("12345678,".repeat(size), "abcdef\\n".repeat(size));
+    format!(r#"{{"a":[{items}0],"s":"{string}",{}}}"#, members.join(",")).into_bytes()
+}
+
+#[test]
+fn each_missing_or_surplus_node_is_found() {
+    let mut nodes = Nodes::new();
+    let totals = Tree::build(&mut nodes, &document(200)).unwrap();
+    assert_eq!(check(&nodes, totals), Ok(()));
+    for number in nodes.keys() {
+        let mut fewer = nodes.clone();
+        fewer.remove(number);
+        assert!(check(&fewer, totals).is_err());
+    }
+    nodes.insert(NodeNumber(1000), nodes[&NodeNumber::FIRST].clone());
+    assert_eq!(check(&nodes, totals), Err("it has a node outside of the document"));
+}
+
+#[test]
+fn malformed_nodes_cause_no_panic() {
+    let (mut valid, old, new) = (Nodes::new(), document(60), document(62));
+    let (totals, mut random) =
+        (Tree::build(&mut valid, &old).unwrap(), fastrand::Rng::with_seed(1));
+    for _ in 0..3000 {
+        let mut nodes = valid.clone();
+        let node = random.choice(nodes.values_mut()).unwrap();
+        let (reach, most) =
+            (if random.bool() { 12 } else { 500 }, if random.bool() { 12 } else { 255 });
+        let at = random.usize(..node.len().min(reach));
+        node[at] = random.u8(..=most);
+        let _ = check(&nodes, totals);
+        let mut tree = Tree { nodes: &mut nodes, totals };
+        if let Ok(top) = tree.container(NodeNumber::FIRST) {
+            let description = &mut Description::new(b"k", 1000);
+            let _ = tree.update((top, Vec::new()), &Excerpt::Whole, (&old, &new), description);
+            let _ = tree.rebuild(&top, b"[]");
+        }
+    }
+}
+
+#[test]
+fn text_that_no_command_prints_stays_one_record() {
+    for start in [r#"{"a":1,"a":2"#, r#"{"a": 1"#, r#"{"\u0061":1"#] {
+        let text = format!(r#"{start},"s":"{}"}}"#, "x".repeat(5000));
+        let division = scatter_unchecked_text(text.as_bytes(), &mut |_, _, _| panic!("{start}"));
+        assert_eq!(division.scattered, Scattered::No);
+    }
+}
+
+#[test]
+fn a_name_that_redis_may_read_differently_has_no_path() {
+    let has_path = |name: &str| {
+        let mut description = Description::new(b"k", 1000);
+        description.add(
+            "JSON.DEL",
+            &[Place::Member(serde_json::to_vec(name).unwrap().into())],
+            &[],
+            &[],
+        );
+        description.commands.is_some()
+    };
+    assert!(["", "a b", "é.*", "a\"", "a'", "\n"].into_iter().all(has_path));
+    assert!(![" a", "a ", "a\\b", "\"'", "\0"].into_iter().any(has_path));
+}
+
+#[test]
+fn names_with_the_same_hash_are_distinct() {
+    let (mut seen, mut nodes) = (BTreeMap::new(), Nodes::new());
+    let mut names = (0..100_000).map(|it| format!("\"n{it}\"").into_bytes());
+    let (one, other) =
+        names.find_map(|it| Some((seen.insert(node::hash(&it), it.clone())?, it))).unwrap();
+    let totals = Tree::build(&mut nodes, &document(100)).unwrap();
+    let mut tree = Tree { nodes: &mut nodes, totals };
+    let mut top = tree.container(NodeNumber::FIRST).unwrap();
+    tree.add_member(&mut top, &one, b"1").unwrap();
+    tree.add_member(&mut top, &other, b"2").unwrap();
+    assert_eq!(check(tree.nodes, tree.totals), Ok(()));
+    tree.remove_member(&mut top, &one).unwrap();
+    assert!(tree.member(&top, &one).unwrap().is_none());
+    assert_eq!(check(tree.nodes, tree.totals), Ok(()));
+}
