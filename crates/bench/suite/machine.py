@@ -59,6 +59,17 @@ def cpu_seconds(process):
     return sum(map(int, fields[11:15])) / TICKS
 
 
+def exact_cpu_seconds(process):
+    """Of all threads, without children, to the nanosecond."""
+    # Linux's number for the CPU clock of a process.
+    return time.clock_gettime((~process.pid << 3) | 2)
+
+
+def written_bytes(process):
+    """For the disk. Linux counts a whole folio each time that it becomes dirty."""
+    return field(f"/proc/{process.pid}/io", "write_bytes")
+
+
 def anonymous_bytes(process):
     """The memory that the kernel cannot take back."""
     return field(f"/proc/{process.pid}/status", "RssAnon") * 1024
