@@ -163,7 +163,7 @@ fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static Functions> {
 }
 
 /// Longest string, in bytes, that Redis stores together with its header.
-const LONGEST_EMBEDDED: usize = 44;
+pub const LONGEST_EMBEDDED: usize = 44;
 
 /// The encoding that Redis would choose for a value, as `OBJECT ENCODING` replies. `None` if the
 /// value is malformed, or of an unknown type.

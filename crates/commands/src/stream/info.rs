@@ -117,10 +117,10 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let totals = Needed::MessageTotals(time);
     // An error of the key precedes one of the options.
     let needed: &[Needed<'_>] = match parse_full(args) {
-        Ok(None) => &[Needed::RadixTree, Needed::Groups, Needed::LastEntry, totals],
+        Ok(None) => &[Needed::FirstEntry, Needed::Groups, Needed::LastEntry, totals],
         Ok(Some(count)) => {
             let entries = EntryRange::starting_at(StreamId::MIN, count);
-            &[Needed::RadixTree, Needed::Range(entries), Needed::FirstPending(count), totals]
+            &[Needed::LastEntry, Needed::Range(entries), Needed::FirstPending(count), totals]
         }
         Err(_) => &[],
     };

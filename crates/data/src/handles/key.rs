@@ -173,6 +173,12 @@ impl KeyAt<'_, '_, '_> {
 
     /// The name of the encoding that Redis would choose for the value.
     pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
+        let is_raw = |entry: EntryRef<'_>, length| {
+            entry.tag == ValueTag::PLAIN && length > types::LONGEST_EMBEDDED
+        };
+        if self.cx.look_up_start(self.key, is_raw)? == Some(true) {
+            return Ok(self.cx.counted(self.key, Some(ValueType::String.info().encoding)));
+        }
         let config = self.cx.data().config.current();
         let has_default_limits = encoding_limits::are_default(&config);
         let name = self.cx.collections().read_compact(self.key, |entry| {

@@ -19,6 +19,8 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 const SET: Event = (KeyEvents::STRING, "set");
+/// Bytes in which `BITPOS` searches before it reads a whole record.
+const SEARCHED_FIRST: usize = 1024;
 
 /// The string at a key, which may not exist.
 ///
@@ -124,12 +126,8 @@ impl StringAt<'_, '_, '_> {
         part: impl Fn(usize) -> Range<usize>,
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let plain = |EntryRef { tag, value, .. }: EntryRef<'_>, length| {
-            (tag == ValueTag::PLAIN)
-                .then(|| take(if value.len() == length { &value[part(length)] } else { value }))
-        };
-        if let Some(Some(taken)) = self.cx.look_up_part(self.key, ValuePart::Range(&part), plain)? {
-            return Ok(self.cx.counted(self.key, Some(taken)));
+        if let Some(taken) = self.part_of_record(&part, |bytes, _| Some(take(bytes)))? {
+            return Ok(Some(taken));
         }
         let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
@@ -142,12 +140,34 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
+    /// As [`part`](StringAt::part), only for a string in one record, of which the store may not read the rest.
+    /// `take` also gets the length of the string. Only a result counts as a hit.
+    #[inline]
+    fn part_of_record<R>(
+        &mut self,
+        part: &dyn Fn(usize) -> Range<usize>,
+        mut take: impl FnMut(&[u8], usize) -> Option<R>,
+    ) -> Result<Option<R>, CommandError> {
+        let plain = |EntryRef { tag, value, .. }: EntryRef<'_>, length| {
+            (tag == ValueTag::PLAIN).then(|| {
+                take(if value.len() == length { &value[part(length)] } else { value }, length)
+            })?
+        };
+        let taken = self.cx.look_up_part(self.key, ValuePart::Range(part), plain)?.flatten();
+        Ok(taken.and_then(|taken| self.cx.counted(self.key, Some(taken))))
+    }
+
     /// Calls `take` with each of `parts`, up to the end of the string, and with its number.
     pub fn parts<R>(
         &mut self,
         parts: &[Range<usize>],
         mut take: impl FnMut(usize, &[u8]) -> R,
     ) -> Result<Vec<R>, CommandError> {
+        if let [only] = parts {
+            let clipped = |length| only.start.min(length)..only.end.min(length);
+            let taken = self.part(clipped, |bytes| take(0, bytes))?;
+            return Ok(vec![taken.unwrap_or_else(|| take(0, &[]))]);
+        }
         let mut read = |string: &[u8]| {
             let clipped = |part: &Range<usize>| {
                 &string[part.start.min(string.len())..part.end.min(string.len())]
@@ -175,7 +195,13 @@ impl StringAt<'_, '_, '_> {
 
     /// Number of set bits in `span`.
     pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
-        self.cx.work().expect_value(self.key)?;
+        let part = |length| bits::bytes_with(&span.counted_bits(length));
+        let count = |bytes: &[u8], length| {
+            Some(bits::count_in(bytes, part(length).start, &span.counted_bits(length)))
+        };
+        if let Some(count) = self.part_of_record(&part, count)? {
+            return Ok(count);
+        }
         let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
@@ -193,6 +219,15 @@ impl StringAt<'_, '_, '_> {
 
     /// Position of the first bit in `span` that equals `sought`.
     pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
+        let search = |length| Search::new(length, sought, span);
+        let near = |length| {
+            let Range { start, end } = search(length).bytes();
+            start..end.min(start + SEARCHED_FIRST)
+        };
+        let find = |bytes: &[u8], length| search(length).find_in(bytes, near(length).start);
+        if let Some(position) = self.part_of_record(&near, find)? {
+            return Ok(Some(position));
+        }
         self.cx.work().expect_value(self.key)?;
         let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
         let string =

@@ -371,9 +371,9 @@ fn a_worker_reads_no_long_record() {
     let ticks = || (cpu_ticks(&worker), cpu_ticks(process.as_ref()));
     // The replies are short, but each request reads a whole record.
     for lines in [
-        "BITCOUNT long 0 0",
-        "BITFIELD_RO long GET u8 0",
-        "MULTI,BITPOS long 1,EXEC",
+        "BITCOUNT long 0 999999",
+        "BITFIELD_RO long GET u8 0 GET u8 9999999",
+        "MULTI,BITCOUNT long 0 999999,EXEC",
         "LPOS list other",
         "HSTRLEN hash field",
     ] {

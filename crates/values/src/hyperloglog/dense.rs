@@ -53,6 +53,19 @@ pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
     }
 }
 
+/// How many registers have each value.
+pub(super) fn histogram(bytes: &[u8]) -> [u32; 64] {
+    // Neighbours are often equal, and increments of one counter wait for each other.
+    let mut counts = [[0; 64]; GROUP];
+    for &[low, middle, high] in bytes.as_chunks::<GROUP_BYTES>().0 {
+        let group = u32::from_le_bytes([low, middle, high, 0]) as usize;
+        for (index, counts) in counts.iter_mut().enumerate() {
+            counts[group >> (index * BITS) & usize::from(MASK)] += 1;
+        }
+    }
+    std::array::from_fn(|value| counts.iter().map(|counts| counts[value]).sum())
+}
+
 /// Appends all registers.
 pub(super) fn write(into: &mut Vec<u8>, registers: &[u8; REGISTERS]) {
     let start = into.len();

@@ -167,7 +167,11 @@ impl HyperLogLog {
     /// [`HyperLogLogError::Corrupt`].
     pub fn estimate(&self) -> Result<u64, HyperLogLogError> {
         let cached = Header::new(&self.bytes, self.bytes.len())?.cached_estimate();
-        cached.map_or_else(|| Ok(self.registers()?.estimate()), Ok)
+        let count = || match self.is_dense() {
+            true => Ok(dense::histogram(&self.bytes[HEADER..])),
+            false => sparse::histogram(&self.bytes[HEADER..]),
+        };
+        cached.map_or_else(|| Ok(estimate::estimate(&count()?)), Ok)
     }
 
     /// The registers.

@@ -78,6 +78,17 @@ pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = Result<Run, HyperLo
     })
 }
 
+/// How many registers have each value.
+pub(super) fn histogram(bytes: &[u8]) -> Result<[u32; 64], HyperLogLogError> {
+    let (mut counts, mut left) = ([0; 64], super::REGISTERS);
+    for run in runs(bytes) {
+        let Run { value, length } = run?;
+        left = left.checked_sub(length).ok_or(HyperLogLogError::Corrupt)?;
+        counts[usize::from(value)] += length as u32;
+    }
+    if left == 0 { Ok(counts) } else { Err(HyperLogLogError::Corrupt) }
+}
+
 /// Appends a run, unless it is empty. It must fit into one.
 pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
     let Some(more) = length.checked_sub(1) else { return };

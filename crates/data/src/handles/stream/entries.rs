@@ -93,20 +93,15 @@ impl OpenStream {
         }
     }
 
-    /// Loads all pieces of `count` blocks, from the first block that does not begin before `from`.
-    pub(super) fn load_blocks(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        from: StreamId,
-        count: usize,
-    ) -> CommandResult {
+    /// Loads all pieces of the first block that does not begin before `from`.
+    pub(super) fn load_block(&mut self, cx: &mut Context<'_, '_>, from: StreamId) -> CommandResult {
         let mut begun = 0;
         self.each_piece(cx, (from, End::Left), PIECES_OF_BLOCK, |stream, piece| {
             begun += usize::from(piece.begins_block());
-            if (1..=count).contains(&begun) {
+            if begun == 1 {
                 stream.insert_piece(piece);
             }
-            begun <= count
+            begun <= 1
         })
     }
 
@@ -138,7 +133,7 @@ impl OpenStream {
             if whole != Some(block_id)
                 && piece.live_entries().all(|entry| ids.binary_search(&entry.id).is_ok())
             {
-                self.load_blocks(cx, block_id, 1)?;
+                self.load_block(cx, block_id)?;
                 whole = Some(block_id);
             }
         }

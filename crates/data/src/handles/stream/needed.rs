@@ -8,9 +8,6 @@ use super::{OpenStream, PendingRange};
 use crate::Context;
 use crate::error::CommandResult;
 
-/// Number of blocks of a large stream from which the size of the radix tree is estimated.
-const SAMPLE: usize = 32;
-
 /// Up to `count` entries from one id to another, both included, beginning at an end.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRange {
@@ -48,8 +45,6 @@ pub enum Needed<'n> {
     /// Entries that the command may delete.
     Deleted(&'n [StreamId]),
     Range(EntryRange),
-    /// The first entry, and enough others to estimate `radix-tree-nodes`.
-    RadixTree,
     /// A group without its consumers and pending entries.
     Group(&'n [u8]),
     /// All groups, in the same way.
@@ -81,7 +76,6 @@ impl OpenStream {
             Needed::LastEntry => self.load_last(cx),
             Needed::Deleted(ids) => self.load_deleted(cx, ids),
             Needed::Range(range) => self.load_range(cx, range),
-            Needed::RadixTree => self.load_blocks(cx, StreamId::MIN, SAMPLE),
             Needed::Group(group) => self.load_group(cx, group),
             Needed::MessageTotals(now) => count_messages(self, cx, now),
             Needed::Groups => self.load_groups(cx),

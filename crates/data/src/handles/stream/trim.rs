@@ -132,7 +132,7 @@ impl OpenStream {
         while !trimming.is_finished()
             && let Some(from) = previous.next()
         {
-            self.load_blocks(cx, from, 1)?;
+            self.load_block(cx, from)?;
             let block = self.value.block_after(previous);
             let Some(block) = block.filter(|block| trimming.concerns(block)) else { break };
             if previous == StreamId::MIN {
