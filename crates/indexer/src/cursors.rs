@@ -59,7 +59,8 @@ impl Cursors {
         Found { total, mut rows }: Found,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        if rows.len() <= options.count {
+        // As in Redis, only a page that is not full ends a cursor.
+        if rows.len() < options.count {
             write_page(total, &rows, 0, reply);
             return Ok(());
         }
@@ -94,13 +95,13 @@ impl Cursors {
         let (total, rows, ended) = self
             .change(|open| {
                 let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
-                let count = count.unwrap_or(cursor.options.count).min(cursor.rows.len());
-                let rows: Vec<Row> = cursor.rows.drain(..count).collect();
+                let count = count.unwrap_or(cursor.options.count);
+                let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
                 // The list keeps its capacity.
                 cursor.memory -=
                     rows.iter().map(|row| row.memory() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic();
-                let (total, is_done) = (cursor.total, cursor.rows.is_empty());
+                let (total, is_done) = (cursor.total, rows.len() < count);
                 Some((total, rows, is_done.then(|| open.remove(&name))))
             })
             .ok_or(NOT_FOUND)?;

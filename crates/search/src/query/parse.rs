@@ -3,6 +3,7 @@
 //! ```text
 //!  query           dialect 1        dialects 2 to 4
 //!  -a b            -(a b)           (-a) b
+//!  -a -b           (-a) (-b)        (-a) (-b)
 //!  @f:a b          @f:(a b)         (@f:a) b
 //!  (a) (b) | c     a (b | c)        (a b) | c
 //! ```
@@ -125,16 +126,20 @@ impl Parser<'_> {
         self.several(part, |parser| parser.take(b'|'), Node::Or)
     }
 
-    fn intersection(&mut self, part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+    /// It also ends before a part that begins with one of the signs in `ends`.
+    fn intersection(&mut self, ends: &[u8], part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
         let proximity = self.options.proximity;
-        let is_more = |parser: &mut Self| parser.peek().is_some_and(|it| !b"|)=".contains(&it));
+        let is_end = |sign| b"|)=".contains(&sign) || ends.contains(&sign);
+        let is_more = |parser: &mut Self| {
+            parser.peek().is_some_and(|it| !is_end(it)) || parser.is_at_negative_number()
+        };
         self.several(part, is_more, |nodes| Node::And(nodes, proximity))
     }
 
     fn expression(&mut self, scope: &Scope) -> Parsed {
         match self.is_first_dialect() {
-            true => self.intersection(|parser| parser.alternatives(scope)),
-            false => self.union(|parser| parser.intersection(|parser| parser.unary(scope))),
+            true => self.intersection(b"", |parser| parser.alternatives(scope)),
+            false => self.union(|parser| parser.intersection(b"", |parser| parser.unary(scope))),
         }
     }
 
@@ -152,12 +157,10 @@ impl Parser<'_> {
         self.depth += 1;
         limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
         self.count_term(0)?;
-        self.peek();
-        let is_negative_number = matches!(self.input.rest(), [b'-', b'0'..=b'9', ..]);
-        let node = if !is_negative_number && self.take(b'-') {
-            self.operand(scope)?.map(|node| Node::Not(node.into()))
+        let node = if !self.is_at_negative_number() && self.take(b'-') {
+            self.operand(scope, b"-~\"")?.map(|node| Node::Not(node.into()))
         } else if self.take(b'~') {
-            self.operand(scope)?.map(|node| Node::Optional(node.into()))
+            self.operand(scope, b"~")?.map(|node| Node::Optional(node.into()))
         } else {
             let node = self.primary(scope)?;
             self.with_attributes(node)?
@@ -166,8 +169,16 @@ impl Parser<'_> {
         Ok(node)
     }
 
-    fn operand(&mut self, scope: &Scope) -> Parsed {
-        if self.is_first_dialect() { self.expression(scope) } else { self.unary(scope) }
+    fn is_at_negative_number(&mut self) -> bool {
+        self.peek().is_some() && matches!(self.input.rest(), [b'-', b'0'..=b'9', ..])
+    }
+
+    /// What follows `-` or `~`. In dialect 1, it reaches up to one of the signs in `ends`.
+    fn operand(&mut self, scope: &Scope, ends: &[u8]) -> Parsed {
+        match self.is_first_dialect() {
+            true => self.intersection(ends, |parser| parser.alternatives(scope)),
+            false => self.unary(scope),
+        }
     }
 
     fn primary(&mut self, scope: &Scope) -> Parsed {

@@ -69,7 +69,7 @@ impl Request {
         }
         for name in undefined(&steps, &outputs)? {
             memory.spend(PARSING_COST)?;
-            match origin(schema, name, json_form) {
+            match sort_key(schema, name).or_else(|| origin(schema, name, json_form)) {
                 Some(origin) if name == b"__key" || schema.find(name).is_some() => {
                     outputs.push((name.to_vec(), origin));
                 }
@@ -100,6 +100,14 @@ fn origin(schema: &Schema, name: &[u8], form: JsonForm) -> Option<Origin> {
         Some(number) => Some(Origin::Column(number)),
         None => schema.selector(name).map(Origin::Stored),
     }
+}
+
+/// Unless it is loaded, a sortable text or tag of a hash is its sort key, usually in lower case.
+fn sort_key(schema: &Schema, name: &[u8]) -> Option<Origin> {
+    let field = &schema.fields[schema.find(name)?];
+    let has_words = field.is_text() || matches!(field.kind, FieldKind::Tag { .. });
+    super::search::column(schema, name)
+        .filter(|_| has_words && schema.source != crate::Source::Json)
 }
 
 /// The properties that steps need of documents, besides `outputs`.

@@ -113,7 +113,7 @@ pub(super) fn direction(words: &mut Words<'_>) -> Direction {
 }
 
 /// The column of a field, if the index has the values by which it is sorted.
-fn column(schema: &Schema, name: &[u8]) -> Option<Origin> {
+pub(super) fn column(schema: &Schema, name: &[u8]) -> Option<Origin> {
     let number = schema.find(name)?;
     let field = &schema.fields[number];
     (field.has(Flag::Sortable) || matches!(field.kind, FieldKind::Numeric))

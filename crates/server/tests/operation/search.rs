@@ -198,6 +198,19 @@ fn each_index_has_its_own_cursors() {
     run(client, &format!("FT.CURSOR READ j {cursor}"));
 }
 
+#[test]
+fn a_full_page_keeps_its_cursor() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA n TAG");
+    for documents in 1..=2 {
+        run(client, &format!("HSET {documents} n 1"));
+        let read = format!("FT.CURSOR READ i {}", open_cursor(client).unwrap());
+        (0..documents).for_each(|_| run(client, &read));
+        assert_error(&ask(client, &read), "not found");
+    }
+}
+
 /// Opens a cursor for all documents of the index `i`. Returns its id.
 fn open_cursor(client: &mut Connection) -> Option<i64> {
     match ask(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
