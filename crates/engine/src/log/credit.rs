@@ -7,7 +7,8 @@
 //!
 //! Writers wait only for work in progress. Without new credit for [`MAX_WAIT`], all of them pass.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::disk::Disk;
 
 /// Maximum wait of a write, and the time without progress after which compaction counts as stuck.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// Credit and debt are limited to this part of a segment.
+/// Credit is limited to this part of a segment.
 const PART_OF_SEGMENT: u64 = 4;
 const NO_CEILING: u64 = u64::MAX;
 
@@ -32,7 +33,7 @@ pub enum Pressure {
 #[derive(Debug)]
 pub struct WriteCredit {
     disk: Arc<dyn Disk>,
-    /// Maximum of the credit, and of the debt.
+    /// Maximum of the credit, and of the debt that remains after compaction was stuck.
     span: u64,
     appended: AtomicU64,
     /// Changes only while `times` is locked.
@@ -97,10 +98,11 @@ impl WriteCredit {
     /// Notes progress of background work, for which writers may append `bytes`.
     pub fn grant(&self, bytes: u64) {
         let (now, mut times) = (self.disk.monotonic(), self.times());
-        times.stuck_at = now + MAX_WAIT;
+        let was_stuck = now >= std::mem::replace(&mut times.stuck_at, now + MAX_WAIT);
         if times.behind_since.is_some() {
             let appended = self.appended();
-            let ceiling = self.ceiling.load(Relaxed).max(appended.saturating_sub(self.span));
+            let lowest = if was_stuck { appended.saturating_sub(self.span) } else { 0 };
+            let ceiling = self.ceiling.load(Relaxed).max(lowest);
             self.ceiling.store((ceiling + bytes).min(appended + self.span), Relaxed);
         }
     }

@@ -51,6 +51,21 @@ fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
 }
 
 #[test]
+fn a_write_of_several_segments_pays_for_all_of_them() {
+    let store = filled(&SimDisk::new(), Options::tiny());
+    let (live, mut random) = (store.stats().live_bytes, fastrand::Rng::with_seed(1));
+    store.contents().segments.credit.grant(0);
+    for _ in 0..100 {
+        (0..KEYS / 10).for_each(|_| submit(&store, random.u32(..KEYS)));
+        measure(&store);
+        while store.slows_writers() {
+            compact_one(&store);
+        }
+        assert!(store.stats().log_bytes < 2 * live);
+    }
+}
+
+#[test]
 fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
     let disk = SimDisk::new();
     let store = filled(&disk, Options::tiny());
