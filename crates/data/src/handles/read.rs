@@ -43,14 +43,14 @@ impl Context<'_, '_> {
         Ok(self.counted(key, answer))
     }
 
-    /// As [`look_up_start`](Context::look_up_start), for any part of the value.
+    /// As [`look_up_start`](Context::look_up_start), for any part of the value. Only a result counts as a use of the key.
     pub(super) fn look_up_part<R>(
         &mut self,
         key: &[u8],
         part: ValuePart<'_>,
-        take: impl FnMut(EntryRef<'_>, usize) -> R,
+        take: impl FnMut(EntryRef<'_>, usize) -> Option<R>,
     ) -> Result<Option<R>, CommandError> {
-        self.opened(key, |cx| cx.find_part(key, Some(part), take))
+        self.opened(key, |cx| Ok(cx.find_part(key, Some(part), take)?.flatten()))
     }
 
     /// Counts a hit or a miss.
@@ -89,7 +89,7 @@ impl Context<'_, '_> {
         key: &[u8],
         take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
-        self.look_up_part(key, ValuePart::Start, take)
+        self.opened(key, |cx| cx.find_start(key, take))
     }
 
     /// Checks the permission for a key before `find`, and notes its use afterwards.
@@ -192,11 +192,9 @@ impl Context<'_, '_> {
                         })
                     }),
                     Some(snapshot) => {
-                        {
-                            // The store then remembers the check, so that the next command can stay on its worker.
-                            part.map(|part| reader.read_part(key, part, |_, _| ()));
-                            snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
-                        }
+                        // The store then remembers the check, so that the next command can stay on its worker.
+                        part.map(|part| reader.read_part(key, part, |_, _| ()));
+                        snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
                     }
                 }
             });

@@ -19,8 +19,8 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 const SET: Event = (KeyEvents::STRING, "set");
-/// Bytes in which `BITPOS` searches before it reads a whole record.
-const SEARCHED_FIRST: usize = 1024;
+/// Bytes that `BITCOUNT` and `BITPOS` read without the rest of a record.
+const SHORT_RANGE: usize = 1024;
 
 /// The string at a key, which may not exist.
 ///
@@ -52,7 +52,7 @@ impl StringAt<'_, '_, '_> {
     /// Length in bytes; 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
-        if let Some(Some(length)) = self.cx.look_up_start(self.key, plain)? {
+        if let Some(length) = self.cx.look_up_part(self.key, ValuePart::Start, plain)? {
             self.cx.counted(self.key, Some(()));
             return Ok(length);
         }
@@ -153,7 +153,7 @@ impl StringAt<'_, '_, '_> {
                 take(if value.len() == length { &value[part(length)] } else { value }, length)
             })?
         };
-        let taken = self.cx.look_up_part(self.key, ValuePart::Range(part), plain)?.flatten();
+        let taken = self.cx.look_up_part(self.key, ValuePart::Range(part), plain)?;
         Ok(taken.and_then(|taken| self.cx.counted(self.key, Some(taken))))
     }
 
@@ -195,13 +195,19 @@ impl StringAt<'_, '_, '_> {
 
     /// Number of set bits in `span`.
     pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
-        let part = |length| bits::bytes_with(&span.counted_bits(length));
-        let count = |bytes: &[u8], length| {
-            Some(bits::count_in(bytes, part(length).start, &span.counted_bits(length)))
+        let short = |length| {
+            Some(bits::bytes_with(&span.counted_bits(length))).filter(|it| it.len() <= SHORT_RANGE)
         };
-        if let Some(count) = self.part_of_record(&part, count)? {
+        let count = |bytes: &[u8], length| {
+            Some(bits::count_in(bytes, short(length)?.start, &span.counted_bits(length)))
+        };
+        if span != Span::ALL
+            && let Some(count) =
+                self.part_of_record(&|length| short(length).unwrap_or_default(), count)?
+        {
             return Ok(count);
         }
+        self.cx.work().expect_value(self.key)?;
         let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
@@ -222,7 +228,7 @@ impl StringAt<'_, '_, '_> {
         let search = |length| Search::new(length, sought, span);
         let near = |length| {
             let Range { start, end } = search(length).bytes();
-            start..end.min(start + SEARCHED_FIRST)
+            start..end.min(start + SHORT_RANGE)
         };
         let find = |bytes: &[u8], length| search(length).find_in(bytes, near(length).start);
         if let Some(position) = self.part_of_record(&near, find)? {

@@ -45,7 +45,9 @@ pub struct MemoryBudget {
     pub disk_reads: AtomicU64,
     /// Bytes that a direct read takes before it knows the length of its record.
     pub usual_length: AtomicU64,
-    pub(super) checked_parts: CheckedParts,
+    pub(super) checked_starts: CheckedParts,
+    /// Separate, because the many pieces of a few values would displace all starts.
+    pub(super) checked_pieces: CheckedParts,
 }
 
 /// In bytes.
@@ -66,7 +68,8 @@ impl MemoryBudget {
             size: Mutex::default(),
             disk_reads: AtomicU64::new(0),
             usual_length: AtomicU64::new(0),
-            checked_parts: CheckedParts::default(),
+            checked_starts: CheckedParts::default(),
+            checked_pieces: CheckedParts::default(),
         }
     }
 

@@ -49,7 +49,7 @@ impl Segment {
         if let Some(taken) = self.checked_part(guard, (offset, part), &mut take) {
             return Ok(taken);
         }
-        let (taken, fingerprints) = self.record(guard, offset, |header, record| {
+        let (taken, mut fingerprints) = self.record(guard, offset, |header, record| {
             let mut fingerprints = Vec::new();
             if is_long(header) {
                 let start = self.fingerprint(offset, header, record);
@@ -62,7 +62,8 @@ impl Segment {
             }
             (take(header, record), fingerprints)
         })?;
-        fingerprints.into_iter().for_each(|it| self.memory.checked_parts.add(it));
+        fingerprints.pop().inspect(|start| self.memory.checked_starts.add(*start));
+        fingerprints.into_iter().for_each(|piece| self.memory.checked_pieces.add(piece));
         Ok(taken)
     }
 
@@ -73,8 +74,7 @@ impl Segment {
         (offset, part): (u64, ValuePart<'_>),
         take: impl FnOnce(&Header, &Record<'_>) -> R,
     ) -> Option<R> {
-        let (file, checked, is_cold) =
-            (self.open_file(guard), &self.memory.checked_parts, self.may_be_cold());
+        let (file, memory, is_cold) = (self.open_file(guard), &self.memory, self.may_be_cold());
         let read = |from: usize, length: usize| {
             let at = offset + from as u64;
             let is_there =
@@ -87,8 +87,8 @@ impl Segment {
         let header = Header::decode(&read(0, HEADER_LENGTH)?).ok().filter(is_long)?;
         let bytes = read(0, header.key_range().end + VALUE_START)?;
         let record = header.view_start(&bytes);
-        let start =
-            Some(self.fingerprint(offset, &header, &record)).filter(|it| checked.contains(*it))?;
+        let start = Some(self.fingerprint(offset, &header, &record))
+            .filter(|it| memory.checked_starts.contains(*it))?;
         if matches!(part, ValuePart::Start) {
             return Some(take(&header, &record)).filter(|_| !file.has_faulted());
         }
@@ -98,7 +98,8 @@ impl Segment {
             read(header.key_range().end + from, to.min(header.value_length()).checked_sub(from)?)?;
         let value = pieces.get(wanted.start - from..wanted.end.checked_sub(from)?)?;
         let mut numbered = (from / piece..).zip(pieces.chunks(piece));
-        let are_checked = numbered.all(|piece| checked.contains(of_piece(start, piece)));
+        let are_checked =
+            numbered.all(|piece| memory.checked_pieces.contains(of_piece(start, piece)));
         are_checked
             .then(|| take(&header, &Record { value, ..record }))
             .filter(|_| !file.has_faulted())
