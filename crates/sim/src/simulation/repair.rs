@@ -1,6 +1,6 @@
 //! The promise of repairs: a record with two intact copies is repaired, and no node is replaced.
 //!
-//! Each replica of a large hash gets a flipped bit in another field, and one gets a wrong value under a
+//! Each replica of a large list gets a flipped bit in another block, and one gets a wrong value under a
 //! valid checksum. A second fault follows while they are repaired.
 
 use std::time::Duration;
@@ -17,20 +17,21 @@ use super::machine::{Machine, MachineId};
 use super::network_faults::LinkFault;
 use super::world::World;
 
-const FIELDS: usize = 40;
+const ITEMS: usize = 40;
 const VALUE_LENGTH: usize = 200;
+const ITEMS_OF_BLOCK: usize = 3;
 /// The flipped bit is at most this many bytes before the middle of a value: also in its key, its
 /// header, or the record before.
 const REACH: u64 = 200;
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(50_000);
 
-fn label(field: usize) -> String {
-    format!("<intact {field}>")
+fn label(item: usize) -> String {
+    format!("<intact {item}>")
 }
 
-fn value(field: usize) -> String {
-    format!("{:.^VALUE_LENGTH$}", label(field))
+fn value(item: usize) -> String {
+    format!("{:.^VALUE_LENGTH$}", label(item))
 }
 
 impl World {
@@ -43,7 +44,7 @@ impl World {
         if replicas.len() < 3 || self.cluster.environment.settings.scrub_period == 0 {
             return Ok(());
         }
-        self.write_hash(shard).await?;
+        self.write_list(shard).await?;
         let nodes =
             |cluster: &Cluster| Vec::from_iter(cluster.machines.values().map(Machine::joined));
         let before = nodes(&self.cluster);
@@ -61,13 +62,12 @@ impl World {
         Ok(())
     }
 
-    async fn write_hash(&mut self, shard: ShardId) -> Result<(), String> {
+    async fn write_list(&mut self, shard: ShardId) -> Result<(), String> {
         let key =
             format!("{{{}}}repaired", tag_of(self.cluster.environment.sharding.most(), shard));
         // The second write shows that the first was synced: it cannot be taken for a torn tail.
-        for fields in [0..FIELDS - 1, FIELDS - 1..FIELDS] {
-            let pairs = fields.flat_map(|field| [format!("{field:02}"), value(field)]);
-            let words = ["HSET".to_owned(), key.clone()].into_iter().chain(pairs);
+        for items in [0..ITEMS - 1, ITEMS - 1..ITEMS] {
+            let words = ["RPUSH".to_owned(), key.clone()].into_iter().chain(items.map(value));
             self.judge()
                 .read_together(shard, vec![words.map(String::into_bytes).collect()])
                 .await?;
@@ -107,20 +107,19 @@ fn harm(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(), String> {
     cluster.harm = Harm::Forgery;
     let odd = *cluster.random.pick(replicas);
     let process = cluster.machines[&odd].process().ok_or("a replica is down")?;
-    let forged = process.running.host.enter(|| forge(&process.store, &value(0), Some("forged")));
+    let (old, new) = (value(ITEMS_OF_BLOCK - 1), "?".repeat(VALUE_LENGTH));
+    let forged = process.running.host.enter(|| forge(&process.store, &old, Some(&new)));
     forged.map_err(|error| error.to_string())?;
     cluster.trace.note(format_args!("m{odd} has a forged value"));
-    for (id, field) in replicas.iter().zip((3..).step_by(3)) {
+    for (id, item) in replicas.iter().zip((0..).step_by(2 * ITEMS_OF_BLOCK).skip(1)) {
         let disk = cluster.machines[id].disk();
         let distance = cluster.random.below(REACH);
         let bit = cluster.random.below(8) as u8;
-        for (path, offset) in places_of(disk, label(field).as_bytes()) {
+        for (path, offset) in places_of(disk, label(item).as_bytes()) {
             // The header of a segment is no record.
             disk.flip_bit(&path, if offset > 2 * REACH { offset - distance } else { offset }, bit);
         }
-        cluster
-            .trace
-            .note(format_args!("m{id} has a flipped bit, {distance} before field {field}"));
+        cluster.trace.note(format_args!("m{id} has a flipped bit, {distance} before item {item}"));
     }
     Ok(())
 }
@@ -130,7 +129,11 @@ fn is_whole(cluster: &Cluster, id: MachineId, shard: ShardId) -> bool {
     let records =
         machine.records(cluster.clocks.horizon()).ok().and_then(|mut it| it.remove(&shard));
     records.is_some_and(|records| {
-        let has = |value: String| records.values().any(|(it, _)| it.ends_with(value.as_bytes()));
-        (0..FIELDS).map(value).all(has) && !machine.is_corrupt()
+        let has = |value: String| {
+            records
+                .values()
+                .any(|(it, _)| it.windows(VALUE_LENGTH).any(|it| it == value.as_bytes()))
+        };
+        (0..ITEMS).map(value).all(has) && !machine.is_corrupt()
     })
 }
