@@ -117,6 +117,8 @@ struct Source {
     copied: Option<Seen>,
     /// The number of keys that had expired when the last changes were copied, if known.
     expired: Option<u64>,
+    /// The number of writes until then, if known, and if several databases are copied.
+    writes: Option<u64>,
 }
 
 impl Source {
@@ -130,7 +132,7 @@ impl Source {
         };
         let pattern = arguments.pattern.as_ref().map(|text| text.as_encoded_bytes().to_vec());
         let (times, copied) = (Times::of(link)?, chosen.map(|_| Seen::new()));
-        Ok(Source { databases, pattern, times, changes, copied, expired: None })
+        Ok(Source { databases, pattern, times, changes, copied, expired: None, writes: None })
     }
 
     /// The databases to select. `None` stands for the one that is selected.
@@ -173,6 +175,10 @@ impl Source {
             }
             keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.forget(key)));
             gone += keys.len() as u64;
+        }
+        // Without a write, a key of the same name has left another database.
+        if present > 0 && self.writes.is_some() && self.changes.writes()? == self.writes {
+            gone += std::mem::take(&mut present);
         }
         // Keys expire in the target by themselves.
         if gone > 0 {
@@ -234,6 +240,9 @@ impl Copy<'_, '_> {
             self.filler.submit()?;
             self.filler.await_commits()?;
             self.source.expired = self.source.changes.expired()?;
+            if self.source.databases.len() > 1 {
+                self.source.writes = self.source.changes.writes()?;
+            }
             self.source.changes.collect()?;
             if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {
                 return Ok(());

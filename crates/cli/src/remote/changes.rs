@@ -91,6 +91,18 @@ impl Changes {
         self.nodes.iter_mut().try_for_each(Watched::check_statistics)
     }
 
+    /// How often commands that write have run. `None` if a node does not report it.
+    pub fn writes(&mut self) -> Result<Option<u64>> {
+        let mut sum = Some(0);
+        for node in &mut self.nodes {
+            sum = match Means::without_tracking(node.reader()?)? {
+                Means::Statistics { calls, .. } => sum.map(|sum| sum + calls),
+                _ => None,
+            };
+        }
+        Ok(sum)
+    }
+
     /// The number of keys that have expired. `None` if a node does not report it.
     pub fn expired(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
