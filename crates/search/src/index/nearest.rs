@@ -72,7 +72,7 @@ fn candidates<E>(
     among: &RoaringBitmap,
     search: impl FnOnce(&VectorIndex, &Probe<'_>) -> std::result::Result<Vec<Candidate>, E>,
 ) -> Result<Vec<Candidate>> {
-    let Reader { index, host } = reader;
+    let Reader { index, host, .. } = reader;
     let Some(vectors) = index.columns[to.field].vectors() else { return Ok(Vec::new()) };
     let among = Some(among).filter(|among| among.len() < index.indexed.len());
     let is_cancelled = &|| host.check().is_err();

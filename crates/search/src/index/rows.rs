@@ -29,8 +29,8 @@ impl Index {
     /// # Errors
     /// Those of `host`, and of the expressions of an aggregation.
     pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
-        let reader = Reader { index: self, host };
-        let mut among = self.select(&self.indexed, part);
+        let reader = Reader { index: self, host, part };
+        let mut among = self.indexed.clone();
         if let Some(keys) = &request.keys {
             let mut named = RoaringBitmap::new();
             for key in keys {
@@ -39,7 +39,9 @@ impl Index {
             }
             among &= named;
         }
-        let matches = reader.select(&request.query.filter, &among)?;
+        let mut matches = reader.select(&request.query.filter, &among)?;
+        // Last, because it visits each document.
+        matches.documents = self.select(&matches.documents, part);
         let run = Run { reader, request, matches, scores: Scores::new(reader, request.scorer) };
         let nearest = request.query.nearest.as_ref();
         let nearest = nearest.map(|it| nearest::nearest(reader, &it.to, it.count, run.documents()));
@@ -137,7 +139,7 @@ impl Run<'_> {
         total: u64,
         hits: impl Iterator<Item = Hit>,
     ) -> Result<Found> {
-        let Reader { index, host } = self.reader;
+        let Reader { index, host, .. } = self.reader;
         host.reserve(total as usize * size_of::<(Hit, u32)>())?;
         let mut hits: Vec<Hit> = hits.collect();
         let order = |document| index.documents.get(document).order;

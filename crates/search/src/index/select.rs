@@ -5,13 +5,13 @@ use std::ops::Bound::Included;
 use aryavarth_values::geo::Point;
 use roaring::{MultiOps, RoaringBitmap};
 
-use super::Index;
 use super::column::Postings;
-use super::nearest;
 use super::terms::{GAP, Terms};
+use super::{Index, nearest};
 use crate::budget::{BYTES_OF_UNIT, Host};
 use crate::error::Result;
 use crate::query::{Node, Pattern, Proximity};
+use crate::request::Part;
 use crate::schema::{FieldNumber, Flag};
 
 /// A little less than the length of a degree of latitude.
@@ -49,6 +49,8 @@ pub(super) struct Words {
 pub(super) struct Reader<'r> {
     pub index: &'r Index,
     pub host: &'r dyn Host,
+    /// Other documents may match, but must not be read.
+    pub part: Part<'r>,
 }
 
 impl Reader<'_> {
@@ -90,9 +92,10 @@ impl Reader<'_> {
                 constant(self.circle(*field, *center, *radius, among)?)
             }
             Node::Missing(field) => constant(among - &self.index.columns[*field].present),
-            Node::Similar(to) => {
-                Matches { documents: nearest::within(self, to, among)?, scoring: Scoring::Nothing }
-            }
+            Node::Similar(to) => Matches {
+                documents: nearest::within(self, to, &self.index.select(among, self.part))?,
+                scoring: Scoring::Nothing,
+            },
         };
         let bytes = matches.documents.serialized_size();
         self.host.spend(1 + among.len() as usize / 4096 + bytes / BYTES_OF_UNIT)?;
