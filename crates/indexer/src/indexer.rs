@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, KvStore, Watcher};
@@ -13,7 +13,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::Definition;
 use crate::cursors::Cursors;
 use crate::graph_files::GraphFiles;
-use crate::live::{LiveIndex, Status};
+use crate::live::LiveIndex;
+use crate::pending::may_change_document;
 use crate::supervisor::Supervisor;
 use crate::usage::{Totals, Usage};
 
@@ -43,7 +44,8 @@ impl fmt::Debug for Indexes {
 impl Watcher for Indexes {
     fn changing(&self, keys: &mut dyn Iterator<Item = (KeyspaceNumber, &[u8])>) {
         let indexes = self.0.read();
-        keys.for_each(|write| indexes.values().for_each(|index| index.note(write)));
+        keys.filter(|write| may_change_document(*write))
+            .for_each(|write| indexes.values().for_each(|index| index.note(write)));
     }
 
     fn cleared(&self, keyspace: KeyspaceNumber) {
@@ -59,13 +61,23 @@ pub struct Indexer {
     changing: Mutex<()>,
     totals: Arc<Totals>,
     files: GraphFiles,
+    has_started: AtomicBool,
 }
 
 impl Indexer {
     pub fn new(store: &KvStore) -> Indexer {
-        let (cursors, indexes, changing, totals) = Default::default();
+        let (cursors, indexes, changing, totals, has_started) = Default::default();
         let files = GraphFiles::in_directory(store.directory());
-        Indexer { cursors, store: store.clone(), indexes, changing, totals, files }
+        Indexer { cursors, store: store.clone(), indexes, changing, totals, files, has_started }
+    }
+
+    /// Whether the indexes that existed at the start are known to be built.
+    pub fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::Relaxed)
+    }
+
+    pub fn note_started(&self) {
+        self.has_started.store(true, Ordering::Relaxed);
     }
 
     /// For a store that ends with its process.
@@ -201,9 +213,7 @@ impl Upkeep {
         // A small index may have grown beyond the limit. The largest one makes room for it.
         // Not while a dropped index, or one that is being built, may give way instead.
         let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
-            let Status { percent, is_too_large, has_failed, .. } = index.status();
-            (percent == 100 || is_too_large || has_failed)
-                && defined.iter().any(|(defined, _)| defined == id)
+            !index.status().is_building() && defined.iter().any(|(defined, _)| defined == id)
         };
         if indexer.memory() > memory_limit
             && all.iter().all(is_lasting)

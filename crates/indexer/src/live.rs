@@ -16,6 +16,7 @@ use std::time::Duration;
 use aryavarth::{Error, Keyspace, KeyspaceNumber, ScanPosition};
 use aryavarth_containment::contain;
 use aryavarth_search::{Index, SavedGraphs, Schema, SearchError, Wanted};
+use aryavarth_topology::ELEMENTS;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -98,6 +99,12 @@ pub struct Status {
     pub has_failed: bool,
 }
 
+impl Status {
+    pub fn is_building(self) -> bool {
+        self.percent < 100 && !self.is_too_large && !self.has_failed
+    }
+}
+
 impl LiveIndex {
     pub(crate) fn new(
         name: Vec<u8>,
@@ -140,6 +147,9 @@ impl LiveIndex {
 
     /// Notes a write.
     pub(crate) fn note(&self, write: (KeyspaceNumber, &[u8])) {
+        if write.0 != ELEMENTS.number && !self.schema.covers(write.1) {
+            return;
+        }
         let mut pending = self.pending.lock();
         if !pending.has_gap
             && let Some(changed) = Changed::of(&self.schema, pending.keyspace, write)

@@ -9,7 +9,7 @@ use aryavarth::KeyspaceNumber;
 use aryavarth_search::{Schema, Source};
 use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::is_reserved;
-use aryavarth_values::elements::{CollectionId, Part};
+use aryavarth_values::elements::{CollectionId, ElementRef, Part};
 
 /// Maximum memory of the pending keys of an index, in bytes. Above it, all keys are read again.
 const MAX_BYTES: usize = 64 << 20;
@@ -46,6 +46,12 @@ impl Changed {
         let (Changed::Key(bytes) | Changed::Owner(bytes)) = self;
         bytes.len() + OVERHEAD
     }
+}
+
+/// Whether a write may concern any index. A JSON document writes its root with each change.
+pub(crate) fn may_change_document((keyspace, key): (KeyspaceNumber, &[u8])) -> bool {
+    let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
+    keyspace != ELEMENTS.number || [Part::Owner, Part::Names, Part::Expiring].into_iter().any(is_in)
 }
 
 pub(crate) fn covers(schema: &Schema, key: &[u8]) -> bool {

@@ -10,7 +10,8 @@ use aryavarth_topology::META_GROUP;
 use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
-use crate::server::LogState;
+use crate::search::status::unfinished_start;
+use crate::server::{LogState, Server};
 
 /// Maximum number of shards that a message names.
 const MAX_NAMED: usize = 16;
@@ -50,8 +51,8 @@ pub enum Trouble {
 pub struct Health {
     pub phase: Phase,
     pub trouble: Option<Trouble>,
-    /// Why a node of a cluster cannot answer for all its shards, or must stop.
-    pub cluster_problem: Option<String>,
+    /// Why the server cannot answer for all its shards or indexes, or must stop.
+    pub problem: Option<String>,
 }
 
 /// The answer of a health check, or why it fails.
@@ -59,7 +60,9 @@ pub type Verdict = Result<&'static str, String>;
 
 impl Health {
     pub fn of(slot: &ServerSlot) -> Health {
-        Health::with(slot, cluster_problem)
+        Health::with(slot, |server| {
+            server.cluster.as_deref().and_then(cluster_problem).or_else(|| unfinished_start(server))
+        })
     }
 
     /// Cheaper than [`Health::of`], which visits all replicas several times.
@@ -67,24 +70,24 @@ impl Health {
         Health::with(slot, |_| None).trouble
     }
 
-    fn with(slot: &ServerSlot, find_problem: fn(&Clustered) -> Option<String>) -> Health {
+    fn with(slot: &ServerSlot, find_problem: fn(&Server) -> Option<String>) -> Health {
         let Some(server) = slot.0.get() else {
-            return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
+            return Health { phase: Phase::Starting, trouble: None, problem: None };
         };
         let Some(server) = server.upgrade() else {
-            return Health { phase: Phase::Ending, trouble: None, cluster_problem: None };
+            return Health { phase: Phase::Ending, trouble: None, problem: None };
         };
         if server.data.shutdown().is_requested() {
-            let cluster_problem = server.shutdown_reason().map(ToString::to_string);
-            return Health { phase: Phase::Ending, trouble: None, cluster_problem };
+            let problem = server.shutdown_reason().map(ToString::to_string);
+            return Health { phase: Phase::Ending, trouble: None, problem };
         }
         if server.loading.is_active() {
-            return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
+            return Health { phase: Phase::Starting, trouble: None, problem: None };
         }
-        let cluster_problem = server.cluster.as_deref().and_then(find_problem);
+        let problem = find_problem(&server);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
         let trouble = trouble(&server.data, &server.log).or_else(of_backup);
-        Health { phase: Phase::Serving, trouble, cluster_problem }
+        Health { phase: Phase::Serving, trouble, problem }
     }
 
     /// Liveness: whether writes are possible, or will be without a restart.
@@ -100,7 +103,7 @@ impl Health {
     /// Readiness: whether clients should connect.
     pub fn is_ready(&self) -> Verdict {
         let is_full = matches!(self.trouble, Some(Trouble::DiskFull(_)));
-        match (self.phase, &self.cluster_problem) {
+        match (self.phase, &self.problem) {
             (_, Some(reason)) if is_full => Err(format!("disk full: {reason}")),
             (_, Some(reason)) => Err(reason.clone()),
             (Phase::Serving, None) if is_full => Ok("serving; disk full: only reads and deletes"),
@@ -182,7 +185,7 @@ mod tests {
     use super::*;
 
     fn health(phase: Phase, trouble: Option<Trouble>) -> (bool, bool) {
-        let health = Health { phase, trouble, cluster_problem: None };
+        let health = Health { phase, trouble, problem: None };
         (health.is_well().is_ok(), health.is_ready().is_ok())
     }
 
@@ -195,17 +198,13 @@ mod tests {
         assert_eq!(health(Phase::Serving, full()), (true, true));
         assert_eq!(health(Phase::Serving, fenced()), (false, false));
         assert_eq!(health(Phase::Ending, None), (true, false));
-        let cluster_problem = Some("alone".to_owned());
-        let lonely = Health {
-            phase: Phase::Serving,
-            trouble: None,
-            cluster_problem: cluster_problem.clone(),
-        };
+        let problem = Some("alone".to_owned());
+        let lonely = Health { phase: Phase::Serving, trouble: None, problem: problem.clone() };
         assert!(lonely.is_well().is_ok());
         assert_eq!(lonely.is_ready(), Err("alone".to_owned()));
-        let full = Health { phase: Phase::Serving, trouble: full(), cluster_problem };
+        let full = Health { phase: Phase::Serving, trouble: full(), problem };
         assert_eq!(full.is_ready(), Err("disk full: alone".to_owned()));
-        let full = Health { cluster_problem: None, ..full };
+        let full = Health { problem: None, ..full };
         assert_eq!(full.is_ready(), Ok("serving; disk full: only reads and deletes"));
     }
 }

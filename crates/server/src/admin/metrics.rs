@@ -10,6 +10,7 @@
 //! The name of a metric and the meaning of its labels never change. Counters never decrease, except
 //! by `CONFIG RESETSTAT` and a restart.
 
+mod indexes;
 mod redis_names;
 mod shards;
 mod waits;
@@ -74,6 +75,7 @@ impl Collector for Figures {
         of_store(&mut page, &store, &server.data, &server.checkpoints)?;
         of_cache(&mut page, &store, &server.stats)?;
         of_clients(&mut page, &server)?;
+        indexes::of_indexes(&mut page, &server)?;
         redis_names::of_info(&mut page, &info::everything(&server))?;
         match &server.cluster {
             Some(cluster) => shards::of_cluster(&mut page, cluster),

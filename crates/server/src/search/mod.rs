@@ -5,3 +5,4 @@ pub(crate) mod backpressure;
 pub(crate) mod call;
 pub(crate) mod permission;
 pub(crate) mod request;
+pub(crate) mod status;

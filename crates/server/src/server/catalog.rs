@@ -22,6 +22,11 @@ impl Server {
         self.catalog.loaded(&self.data, || self.jobs.run_for_server(Box::new(load)))
     }
 
+    /// `INFO` does not wait while libraries are loaded.
+    pub(crate) fn known_catalog(&self) -> Arc<Catalog> {
+        self.loaded_catalog().ok().flatten().unwrap_or_else(|| self.catalog.last_known())
+    }
+
     /// Removes the cursors that are idle, or have lost their user or their index. Called several times
     /// a second.
     pub(crate) fn check_cursors(&self) {

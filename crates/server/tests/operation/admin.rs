@@ -183,6 +183,25 @@ fn the_metrics_of_redis_exporter_are_there() {
 }
 
 #[test]
+fn a_restarted_server_is_ready_once_its_indexes_are_built() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Service::start(&[("dir", directory.path().to_str().unwrap())]);
+    let service = start();
+    let fill =
+        "for n = 1, 3000 do redis.call('HSET', n, 't', string.rep(n .. ' ', 20)) end return 1";
+    ask(&mut service.connect(), &format!("EVAL \"{fill}\" 0\r\n"), ":1\r\n");
+    ask(&mut service.connect(), "FT.CREATE 'a\"b' SCHEMA t TEXT\r\n", "+OK\r\n");
+    service.end().unwrap();
+
+    let service = start();
+    aryavarth_testkit::eventually("it is ready", || get(&service, "/readyz").0 == 200);
+    let (_, metrics) = get(&service, "/metrics");
+    assert!(metrics.contains(r#"aryavarth_search_index_percent{index="a\\\"b"} 100"#), "{metrics}");
+    ask(&mut service.connect(), "FT.CREATE later SCHEMA t TEXT\r\n", "+OK\r\n");
+    assert_eq!(get(&service, "/readyz").0, 200);
+}
+
+#[test]
 fn all_pages_are_there() {
     let service = Service::start(&[]);
     assert_eq!(get(&service, "/healthz"), (200, "serving\n".to_owned()));

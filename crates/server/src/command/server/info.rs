@@ -22,7 +22,6 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_write_path::BatchError;
 
-use crate::catalog::Catalog;
 use crate::command::Command;
 use crate::proxy::replicated::Followed;
 use crate::run::ServerContext;
@@ -138,24 +137,17 @@ fn modules(page: &mut Page, _: &Server) {
     }
 }
 
-/// `INFO` does not wait while libraries are loaded.
-fn catalog(server: &Server) -> Arc<Catalog> {
-    server.loaded_catalog().ok().flatten().unwrap_or_else(|| server.catalog.last_known())
-}
-
 fn search(page: &mut Page, server: &Server) {
-    let catalog = catalog(server);
+    let indexes = crate::search::status::of_indexes(server);
     page.heading("Search");
-    page.line("search_number_of_indexes", catalog.indexes.len());
+    page.line("search_number_of_indexes", indexes.len());
     page.line("search_used_memory_indexes", server.search.memory());
     let is_enabled = server.data.config().current().search_indexing == Switch::Yes;
     page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
-    for (number, definition) in catalog.indexes.values().enumerate() {
-        let status = server.search.find(definition).map(|index| index.status());
-        let Status { memory, percent, pending, is_too_large, has_failed } =
-            status.unwrap_or_default();
-        let name = definition.name.escape_ascii().to_string().replace([',', '='], "_");
+    for (number, (name, status)) in indexes.into_iter().enumerate() {
+        let Status { memory, percent, pending, is_too_large, has_failed } = status;
+        let name = name.escape_ascii().to_string().replace([',', '='], "_");
         let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
         let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
         let facts = format_args!("{facts},failed={}", u8::from(has_failed));

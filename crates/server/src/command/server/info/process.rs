@@ -113,7 +113,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     let (scripts, bytes_of_scripts) = server.scripting.size();
     page.bytes("used_memory_scripts", bytes_of_scripts as u64);
     page.line("number_of_cached_scripts", scripts);
-    let catalog = super::catalog(server);
+    let catalog = server.known_catalog();
     let functions = catalog.libraries.iter().map(|library| library.functions.len());
     page.line("number_of_functions", functions.sum::<usize>());
     page.line("number_of_libraries", catalog.libraries.iter().len());

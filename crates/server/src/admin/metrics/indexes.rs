@@ -1,0 +1,37 @@
+//! The state of each search index.
+
+use std::fmt;
+
+use aryavarth_indexer::Status;
+use prometheus_client::metrics::MetricType;
+
+use super::Page;
+use crate::search::status;
+use crate::server::Server;
+
+/// The name of a metric, its help, and its value.
+type Gauge = (&'static str, &'static str, fn(&Status) -> usize);
+
+const GAUGES: [Gauge; 5] = [
+    ("aryavarth_search_index_percent", "How much of the index is built", |it| it.percent),
+    ("aryavarth_search_index_pending", "Changed keys that it has yet to read", |it| it.pending),
+    ("aryavarth_search_index_bytes", "Memory of the index", |it| it.memory),
+    ("aryavarth_search_index_too_large", "1 while it lacks memory", |it| it.is_too_large.into()),
+    ("aryavarth_search_index_failed", "1 after repeated panics", |it| it.has_failed.into()),
+];
+
+pub(super) fn of_indexes(page: &mut Page<'_>, server: &Server) -> fmt::Result {
+    let indexes = status::of_indexes(server);
+    if indexes.is_empty() {
+        return Ok(());
+    }
+    for (metric, help, value) in GAUGES {
+        let mut family = page.describe(metric, help, None, MetricType::Gauge)?;
+        for (name, status) in &indexes {
+            // A client chooses the name, and the encoder escapes nothing.
+            let name = name.escape_ascii().to_string().replace('\\', "\\\\").replace('"', "\\\"");
+            family.encode_family(&[("index", name)])?.encode_gauge(&(value(status) as i64))?;
+        }
+    }
+    Ok(())
+}
