@@ -34,6 +34,16 @@ pub struct Entry {
     pub deadlines: BTreeMap<Option<Vec<u8>>, i64>,
 }
 
+impl Entry {
+    /// Whether it is a stream that has lost entries, and remembers messages of idempotent producers.
+    pub fn may_track_removed_entries(&self) -> bool {
+        let number = |name| self.elements.iter().find_map(|it| it.strip_prefix(name));
+        self.kind == "stream"
+            && number("length ") != number("entries-added ")
+            && number("iids-tracked ") != Some("0")
+    }
+}
+
 /// How far deadlines may differ: two servers run a command such as `EXPIRE` at different times.
 #[derive(Default)]
 pub struct Tolerance {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::client::{call, info};
+use crate::contents::Entry;
 use crate::failure::{Failure, Result, eventually, retry};
 use crate::process::Server;
 use crate::script::halves;
@@ -23,7 +24,10 @@ pub fn start_on_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
 pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     // Without the preamble, Redis crashes on a module type that cannot be rewritten as commands.
-    let has_preamble = lines.len().is_multiple_of(2) || crate::modules::are_any();
+    // It also leaves out the messages of producers whose entries were removed.
+    let has_preamble = lines.len().is_multiple_of(2)
+        || crate::modules::are_any()
+        || world.wanted()?.keys.values().any(Entry::may_track_removed_entries);
     let preamble = if has_preamble { "yes" } else { "no" };
     call(peer.port, &format!("CONFIG SET aof-use-rdb-preamble {preamble} appendonly yes"))?;
     eventually("the first append-only file", || {
