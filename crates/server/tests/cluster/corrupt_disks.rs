@@ -206,16 +206,15 @@ fn the_only_replica_is_not_removed() {
 /// Writes a large hash and some strings. Each node then has another corrupt field.
 fn corrupt_a_field_on_each_node(cluster: &TestCluster) {
     let mut client = Client::new(cluster.addresses());
-    for number in 100..200 {
-        eventually("a field is not written", || {
-            matches!(
-                client.ask(&["HSET", "hash", &key(number), &value(number)]),
-                Outcome::Answered(Reply::Integer(_))
-            )
-        });
-    }
+    // In one command, so that no field is also in an outdated block.
+    let pairs: Vec<String> = (100..200).flat_map(|number| [key(number), value(number)]).collect();
+    let words: Vec<&str> =
+        ["HSET", "hash"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+    eventually("the hash is not written", || {
+        matches!(client.ask(&words), Outcome::Answered(Reply::Integer(_)))
+    });
     write(cluster);
-    for (node, bytes) in [value(190), key(191), value(192)].iter().enumerate() {
+    for (node, bytes) in [value(150), key(170), value(190)].iter().enumerate() {
         rot(cluster, node, bytes);
     }
 }
@@ -247,7 +246,7 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
         await_read(&cluster, node);
         let mut connection = Connection::open(cluster.address(node)).unwrap();
         connection.ask(&["READONLY"]).unwrap();
-        for number in 190..193 {
+        for number in 100..200 {
             eventually("a field is not repaired", || {
                 connection.ask(&["HGET", "hash", &key(number)]).unwrap()
                     == Reply::Bulk(value(number).into_bytes())
