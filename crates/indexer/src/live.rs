@@ -428,6 +428,8 @@ impl LiveIndex {
         }
         changes.extend(self.unreported(&state.index, &moment).take(most));
         let names = self.schema.needed_fields();
+        // A command may have written both the root of a key and its elements.
+        let mut done = BTreeSet::<Box<[u8]>>::new();
         while let Some(changed) = changes.first() {
             supervisor.check()?;
             if matches!(state.phase, Phase::Following) {
@@ -441,7 +443,9 @@ impl LiveIndex {
             {
                 continue;
             }
-            if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key)) {
+            if let Some(key) = moment.key_of(changed)?.filter(|key| covers(&self.schema, key))
+                && !done.contains(key.as_slice())
+            {
                 let (source, wanted) = (self.schema.source, Wanted::Fields(&names));
                 let limit = supervisor.memory_limit();
                 let memory = self.usage.begin_key(limit);
@@ -456,7 +460,9 @@ impl LiveIndex {
                 }
                 self.count_memory(state, limit)?;
             }
-            changes.pop_first();
+            if let Some(Changed::Key(key)) = changes.pop_first() {
+                done.insert(key);
+            }
         }
         self.count_memory(state, supervisor.memory_limit()).map(|()| moment)
     }

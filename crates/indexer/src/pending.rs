@@ -34,7 +34,7 @@ impl Changed {
         database: KeyspaceNumber,
         (keyspace, key): (KeyspaceNumber, &[u8]),
     ) -> Option<Changed> {
-        if keyspace == ELEMENTS.number && schema.source == Source::Hash {
+        if keyspace == ELEMENTS.number && may_belong_to(schema.source, key) {
             return Some(Changed::Owner(
                 CollectionId::of_element(key)?.key(Part::Owner, &[]).into(),
             ));
@@ -48,10 +48,21 @@ impl Changed {
     }
 }
 
-/// Whether a write may concern any index. A JSON document writes its root with each change.
+/// Whether an element may be a part of such a document. Each command writes the root of a JSON document,
+/// but a snapshot or a repair may write its nodes later.
+fn may_belong_to(source: Source, key: &[u8]) -> bool {
+    let parts: &[Part] = match source {
+        Source::Hash => &[Part::Owner, Part::Names, Part::Expiring],
+        Source::Json => &[Part::Owner, Part::Nodes],
+    };
+    parts.iter().any(|part| ElementRef { key, value: &[] }.is_in(*part))
+}
+
+/// Whether a write may concern any index.
 pub(crate) fn may_change_document((keyspace, key): (KeyspaceNumber, &[u8])) -> bool {
-    let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
-    keyspace != ELEMENTS.number || [Part::Owner, Part::Names, Part::Expiring].into_iter().any(is_in)
+    keyspace != ELEMENTS.number
+        || may_belong_to(Source::Hash, key)
+        || may_belong_to(Source::Json, key)
 }
 
 pub(crate) fn covers(schema: &Schema, key: &[u8]) -> bool {

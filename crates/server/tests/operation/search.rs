@@ -198,6 +198,27 @@ fn each_index_has_its_own_cursors() {
     run(client, &format!("FT.CURSOR READ j {cursor}"));
 }
 
+/// As a Raft snapshot does.
+#[test]
+fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
+    let service = super::service::Service::start(&[]);
+    let client = &mut Connection::open(&format!("127.0.0.1:{}", service.port)).unwrap();
+    run(client, &format!(r#"JSON.SET d $ {{"tag":"older","rest":"{}"}}"#, "x".repeat(5000)));
+    run(client, "FT.CREATE i ON JSON SCHEMA $.tag AS tag TAG");
+    let search = "FT.SEARCH i @tag:{newer} LIMIT 0 0";
+    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(0)]));
+
+    let store = service.server().data.store_for_tests();
+    let elements = store.keyspace("elements", aryavarth::Keyspace::ordered()).unwrap();
+    for mut node in elements.iter().map(Result::unwrap).collect::<Vec<_>>() {
+        if let Some(at) = node.value.windows(5).position(|it| it == b"older") {
+            node.value[at..at + 5].copy_from_slice(b"newer");
+            elements.set(&node.key, &node.value).unwrap();
+        }
+    }
+    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(1)]));
+}
+
 #[test]
 fn a_full_page_keeps_its_cursor() {
     let server = TestServer::new().start();
