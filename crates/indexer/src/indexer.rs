@@ -71,7 +71,7 @@ impl Indexer {
         Indexer { cursors, store: store.clone(), indexes, changing, totals, files, has_started }
     }
 
-    /// Whether the indexes that existed at the start are known to be built.
+    /// Whether the indexes that existed at the start are known to be built, or one has stalled.
     pub fn has_started(&self) -> bool {
         self.has_started.load(Ordering::Relaxed)
     }
@@ -244,6 +244,11 @@ impl Upkeep {
             let outcome = index.work(supervisor);
             if let Err(error) = &outcome {
                 notes.paused_until = now + ERROR_DELAY;
+                // An unreadable record stalls the index, and must not keep all clients away.
+                if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
+                {
+                    indexer.note_started();
+                }
                 if !notes.is_failing && matches!(error, crate::IndexerError::Store(_)) {
                     tracing::warn!(index = %index.name.escape_ascii(), %error, "indexing stalled");
                 }
