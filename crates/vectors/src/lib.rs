@@ -3,7 +3,7 @@
 //! The exact vectors stay with the caller. An index keeps one byte for each number, and reports
 //! each distance as a lower and an upper bound. The caller reads exact vectors in the order of the
 //! lower bound, until `k` exact distances are below the next bound. The crate has no threads,
-//! files or clocks. See `docs/decisions/0106-vectors.md`.
+//! files or clocks. See `docs/decisions/search.md`.
 
 mod code;
 mod graph;

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! `requests` and `replies` have the bytes of a call, and `peer_replies` counts their memory. `net` has the
-//! two kinds of sockets. `docs/decisions/0096-calls-and-tunnels.md` says why there are two.
+//! two kinds of sockets. `docs/decisions/cluster.md` says why there are two.
 
 mod answer;
 mod client;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Everything runs on one thread with tokio's paused clock, so a seed determines all events. The
-//! hash of the [trace](Outcome::trace) shows that. See `docs/decisions/0017-simulation.md`.
+//! hash of the [trace](Outcome::trace) shows that. See `docs/decisions/testing.md`.
 //!
 //! | file | content |
 //! |---|---|
