@@ -123,6 +123,7 @@ mod for_servers {
         LoggedEntry, LoggedPayload, NewEntry, Payload, Pledge, ReplicatedLog, ReplicatedState,
         ResetWrites, check_effects,
     };
+    pub use crate::store::bookmark::Bookmark;
     pub use crate::store::corrupt_keys::{Diagnosis, HiddenKey, KeyClues};
     pub use crate::store::flipped_bit::FlippedBit;
     pub use crate::store::for_servers::{MARKS, Space};

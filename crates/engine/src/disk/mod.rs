@@ -34,7 +34,8 @@ pub use atomic_file::{read_file, replace_file};
 pub use memory::MemoryDisk;
 #[doc(hidden)]
 pub use os::CpuThrottle;
-pub(crate) use os::return_free_memory;
+#[doc(hidden)]
+pub use os::return_free_memory;
 pub use os::{DirectFile, OsDisk};
 
 /// How to open a file.

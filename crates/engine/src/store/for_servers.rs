@@ -71,6 +71,12 @@ impl KvStore {
         Ok(names.map(|names| names.folder().to_owned()))
     }
 
+    /// The disk of the store, and the folder that has its log.
+    pub fn place(&self) -> (&Arc<dyn Disk>, &Path) {
+        let segments = &self.contents().segments;
+        (&segments.disk, segments.names.folder())
+    }
+
     /// What recovery did when the store was opened.
     pub fn recovery_report(&self) -> RecoveryReport {
         self.open.report

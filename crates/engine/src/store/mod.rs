@@ -5,6 +5,8 @@ pub mod apply;
 pub mod background;
 pub mod backup;
 pub mod batch;
+#[cfg(feature = "server")]
+pub mod bookmark;
 pub mod changes;
 mod close;
 pub mod comparison;
