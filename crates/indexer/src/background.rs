@@ -12,9 +12,10 @@ use aryavarth_topology::Database;
 
 use crate::Definition;
 use crate::error::Result;
-use crate::indexer::{Indexer, Upkeep};
+use crate::indexer::Indexer;
 use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
+use crate::upkeep::Upkeep;
 
 /// Interval between checks for changed keys and definitions. A search does not wait for it.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -27,6 +28,9 @@ pub fn keep_current(
 ) {
     let (mut upkeep, mut next_check) = (Upkeep::default(), Duration::ZERO);
     let background = Background { data, uncommitted: &Uncommitted::default() };
+    if is_indexing(data) {
+        indexer.resume();
+    }
     while !data.shutdown().is_requested() {
         let now = clock::monotonic();
         if now >= next_check {
@@ -41,7 +45,7 @@ pub fn keep_current(
             data.shutdown().is_requested_within(INTERVAL);
         }
     }
-    upkeep.end(indexer);
+    upkeep.end(indexer, data);
 }
 
 /// Whether this node builds indexes.

@@ -16,7 +16,8 @@ use aryavarth_data::write_lock::lock_records;
 use aryavarth_data::{ClientFlags, Data, Sender};
 use aryavarth_heap::exempt;
 use aryavarth_resp::Args;
-use aryavarth_search::{CHECK_INTERVAL, Content, Host, Index, Memory, Part, SearchError, Wanted};
+use aryavarth_search::{CHECK_INTERVAL, Content, Host, Memory, Part, SearchError, Wanted};
+use aryavarth_search_index::Index;
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
@@ -25,7 +26,7 @@ use crate::background::{Background, is_indexing};
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
 use crate::key_scan::scan_keys;
-use crate::live::{LiveIndex, Reading};
+use crate::live::LiveIndex;
 use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
 
@@ -112,16 +113,15 @@ impl Running<'_> {
         Running { deadline: None, deadline_if_awaited: None, memory: None, ..self }
     }
 
-    /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error.
+    /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error. If the index
+    /// proves to be corrupt, `search` is called again after the rebuild.
     pub fn read<R>(
         &self,
         indexer: &Indexer,
         definition: &Definition,
-        search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
+        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
     ) -> Result<R, CommandError> {
-        let live = self.live(indexer, definition)?;
-        let reading = exempt(|| live.read(self)).map_err(|it| self.explain(it))?;
-        self.search(&live, &reading, search)
+        self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
     }
 
     /// The keys that searches can find. If the index is empty for lack of memory, a scan finds them.
@@ -132,10 +132,8 @@ impl Running<'_> {
         part: Part<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let live = self.live(indexer, definition)?;
-        match exempt(|| live.read(self)) {
-            Ok(reading) => self.search(&live, &reading, |index, host| {
-                index.keys(part).map(|key| host.reserve(key.len()).map(|()| key.to_vec())).collect()
-            }),
+        match self.search(&live, |index, host| index.keys(part, host)) {
+            Ok(keys) => Ok(keys),
             Err(IndexerError::TooLarge { .. } | IndexerError::Failed) => {
                 scan_keys(&live, part, self, &self.host()).map_err(|it| self.explain(it))
             }
@@ -162,17 +160,20 @@ impl Running<'_> {
     fn search<R>(
         &self,
         live: &LiveIndex,
-        reading: &Reading<'_, '_>,
-        search: impl FnOnce(&Index, &dyn Host) -> aryavarth_search::Result<R>,
-    ) -> Result<R, CommandError> {
-        let host = Documents { running: self, moment: Some((&reading.moment, live)) };
-        let name = live.name.escape_ascii();
-        let found = contain(format_args!("search in {name}"), || search(reading.index(), &host))?;
-        // A refusal may have looked like a missing value.
-        let found = self.refusal.get().cloned().map_or(found, Err);
-        found.map_err(|it| {
-            command_error(self.failed_read.take().unwrap_or(IndexerError::Search(it)))
-        })
+        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
+    ) -> crate::Result<R> {
+        loop {
+            let reading = exempt(|| live.read(self))?;
+            let host = Documents { running: self, moment: Some((&reading.moment, live)) };
+            let name = live.name.escape_ascii();
+            let found =
+                contain(format_args!("search in {name}"), || search(reading.index(), &host));
+            if reading.index().corruption().is_none() {
+                // A refusal may have looked like a missing value.
+                let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
+                return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));
+            }
+        }
     }
 
     /// For work on results, which reads no documents.
@@ -190,6 +191,7 @@ pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
         | IndexerError::Panicked(_)
         | IndexerError::Failed
         | IndexerError::SwitchedOff
+        | IndexerError::Files(_)
         | IndexerError::Search(
             SearchError::Limit { .. } | SearchError::Timeout | SearchError::Host(_),
         )) => CommandError::Limit(error.to_string().into()),

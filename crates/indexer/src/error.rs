@@ -1,7 +1,9 @@
 //! Why an index cannot be read.
 
 use aryavarth_containment::Panicked;
+use aryavarth_postings::PostingsError;
 use aryavarth_search::SearchError;
+use aryavarth_search_index::IndexError;
 
 pub type Result<T> = std::result::Result<T, IndexerError>;
 
@@ -24,8 +26,20 @@ pub enum IndexerError {
     Failed,
     #[error("ERR search-indexing is off on this node: start it with `--search-indexing yes`")]
     SwitchedOff,
+    /// The index must be built again.
+    #[error("IOERR {0}")]
+    Files(#[from] PostingsError),
     #[error("IOERR {0}")]
     Store(#[from] aryavarth::Error),
     #[error(transparent)]
     Search(#[from] SearchError),
+}
+
+impl From<IndexError> for IndexerError {
+    fn from(error: IndexError) -> IndexerError {
+        match error {
+            IndexError::Search(error) => error.into(),
+            IndexError::Files(error) => error.into(),
+        }
+    }
 }

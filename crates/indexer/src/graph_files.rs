@@ -12,32 +12,17 @@
 use std::fs;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use aryavarth_search::{Index, SavedGraphs};
+use aryavarth_search_index::{Index, SavedGraphs};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) struct GraphFiles {
     folder: PathBuf,
-    /// Whether the folder stays unchanged.
-    is_stopped: AtomicBool,
 }
 
 impl GraphFiles {
     pub fn in_directory(directory: &Path) -> GraphFiles {
-        GraphFiles { folder: directory.join("search-graphs"), is_stopped: AtomicBool::default() }
-    }
-
-    pub fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Relaxed);
-    }
-
-    pub fn resume(&self) {
-        self.is_stopped.store(false, Ordering::Relaxed);
-    }
-
-    pub fn is_stopped(&self) -> bool {
-        self.is_stopped.load(Ordering::Relaxed)
+        GraphFiles { folder: directory.join("search-graphs") }
     }
 
     fn path(&self, index: &[u8]) -> PathBuf {

@@ -6,9 +6,9 @@ use aryavarth::ScanPosition;
 use aryavarth_search::{Memory, Part, Wanted};
 use aryavarth_topology::Slot;
 
+use crate::changes::{Key, covers, scan_step};
 use crate::error::Result;
 use crate::live::LiveIndex;
-use crate::pending::{Changed, covers};
 use crate::supervisor::Supervisor;
 
 /// The keys that the index would have, by a scan of all keys. `memory` limits the result.
@@ -19,24 +19,25 @@ pub(crate) fn scan_keys(
     memory: &dyn Memory,
 ) -> Result<Vec<Vec<u8>>> {
     let (schema, names) = (&live.schema, live.schema.needed_fields());
-    let is_asked = |key: &Vec<u8>| match part {
+    let is_asked = |key: &Key| match part {
         Part::Whole => covers(schema, key),
         Part::Slots(accepts) => covers(schema, key) && accepts(Slot::of(key).number()),
     };
     let (mut keys, mut next) = (BTreeSet::new(), Some(ScanPosition::START));
     while let Some(position) = next {
         supervisor.check()?;
-        let mut found = BTreeSet::new();
-        next = live.scan(supervisor.keyspace(), position, &mut found)?;
+        let mut found = Vec::new();
+        next = scan_step(supervisor.keyspace(), position, &mut found)?;
         let moment = supervisor.moment()?;
         if next.is_none() {
-            let (written, database) = (moment.uncommitted.keys(), moment.keyspace.number());
-            found.extend(written.filter_map(|write| Changed::of(schema, database, write)));
+            found.extend(
+                moment.uncommitted_keys(schema)?.into_iter().map(|key| (key, schema.source)),
+            );
         }
-        for changed in found {
+        for key in found.into_iter().map(|(key, _)| key).filter(is_asked) {
             supervisor.check()?;
             memory.reserve(0)?;
-            let Some(key) = moment.key_of(&changed)?.filter(is_asked) else { continue };
+
             let of_key = live.usage.begin_key(supervisor.memory_limit());
             let wanted = Wanted::Fields(&names);
             let stored =
@@ -47,5 +48,5 @@ pub(crate) fn scan_keys(
             }
         }
     }
-    Ok(keys.into_iter().collect())
+    Ok(keys.into_iter().map(Vec::from).collect())
 }

@@ -1,13 +1,13 @@
 //! Reads documents as of one moment: from a snapshot, and in a transaction from its own writes first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, Snapshot, UnixMillis, ValueTag,
 };
 use aryavarth_heap::Exemption;
-use aryavarth_search::{Content, Source, Stored, Wanted};
+use aryavarth_search::{Content, Schema, Source, Stored, Wanted};
 use aryavarth_topology::Slot;
 use aryavarth_values::blocks::{self, Arrival};
 use aryavarth_values::elements::{self, CollectionId, ElementRef, MainParts, Part};
@@ -16,8 +16,8 @@ use aryavarth_values::json::tree::{self, Totals};
 use aryavarth_values::json::{self, Json};
 use aryavarth_values::types::{ModuleType, ValueType};
 
+use crate::changes::{Changed, Key, covers};
 use crate::error::Result;
-use crate::pending::Changed;
 
 /// Memory of a field besides its bytes.
 const OVERHEAD: usize = 80;
@@ -66,7 +66,7 @@ impl Uncommitted {
         self.records.is_empty()
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = (KeyspaceNumber, &[u8])> {
+    fn keys(&self) -> impl Iterator<Item = (KeyspaceNumber, &[u8])> {
         let keyspaces = self.records.iter();
         keyspaces.flat_map(|(number, records)| records.keys().map(|key| (*number, &**key)))
     }
@@ -234,18 +234,23 @@ impl Moment<'_> {
         Ok(())
     }
 
-    /// The key of a change, if it is in database 0.
-    pub(crate) fn key_of(&self, changed: &Changed) -> Result<Option<Vec<u8>>> {
-        match changed {
-            Changed::Key(key) => Ok(Some(key.to_vec())),
-            Changed::Owner(element) => {
-                let key = self.read(self.elements, element, |owner| {
-                    let (keyspace, key) = elements::read_owner(owner.value)?;
-                    (keyspace == self.keyspace.number()).then(|| key.to_vec())
-                });
-                Ok(key?.flatten())
-            }
+    /// The keys of an index that the transaction has written.
+    pub(crate) fn uncommitted_keys(&self, schema: &Schema) -> Result<Vec<Key>> {
+        let wanted = |(keyspace, key): (_, &[u8])| {
+            (keyspace == self.keyspace.number() && covers(schema, key)).then(|| Key::from(key))
+        };
+        let mut keys = Vec::new();
+        for changed in BTreeSet::from_iter(self.uncommitted.keys().filter_map(Changed::of)) {
+            keys.extend(match changed {
+                Changed::Key(keyspace, key) => wanted((keyspace, &key)),
+                Changed::Collection(id) => {
+                    let owner = id.key(Part::Owner, &[]);
+                    self.read(self.elements, &owner, |it| wanted(elements::read_owner(it.value)?))?
+                        .flatten()
+                }
+            });
         }
+        Ok(keys)
     }
 
     fn read<R>(

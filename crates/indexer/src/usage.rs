@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_search_index::Index;
 use parking_lot::Mutex;
 
+use crate::changes::PendingMemory;
 use crate::key_memory::KeyMemory;
 
 /// Number of unread keys above which an index slows the writers of its keys.
@@ -20,8 +22,9 @@ const BACKPRESSURE_SPAN: Duration = Duration::from_millis(50);
 pub(crate) struct Totals {
     /// In bytes.
     pub memory: AtomicUsize,
-    /// Memory of all pending keys, in bytes.
-    pending_bytes: Arc<AtomicUsize>,
+    /// The part of it that buffers have.
+    buffers: AtomicUsize,
+    pending_bytes: PendingMemory,
     /// Held while a key is indexed that needs much memory.
     large_keys: Mutex<()>,
     indexes: AtomicUsize,
@@ -33,6 +36,8 @@ pub(crate) struct Totals {
 pub(crate) struct Usage {
     totals: Arc<Totals>,
     memory: AtomicUsize,
+    buffer: AtomicUsize,
+    files: AtomicUsize,
     /// In milliseconds of the monotonic clock.
     slows_until: AtomicU64,
 }
@@ -40,7 +45,13 @@ pub(crate) struct Usage {
 impl Usage {
     pub fn new(totals: &Arc<Totals>) -> Usage {
         totals.indexes.fetch_add(1, Relaxed);
-        Usage { totals: Arc::clone(totals), memory: 0.into(), slows_until: 0.into() }
+        Usage {
+            totals: Arc::clone(totals),
+            memory: 0.into(),
+            buffer: 0.into(),
+            files: 0.into(),
+            slows_until: 0.into(),
+        }
     }
 
     /// In bytes.
@@ -48,9 +59,29 @@ impl Usage {
         self.memory.load(Relaxed)
     }
 
-    pub fn set_memory(&self, bytes: usize) {
-        let growth = bytes.wrapping_sub(self.memory.swap(bytes, Relaxed));
-        self.totals.memory.fetch_add(growth, Relaxed);
+    /// The length of the files, in bytes.
+    pub fn files(&self) -> usize {
+        self.files.load(Relaxed)
+    }
+
+    /// Notes the sizes of the index. `None` if it is about to be freed.
+    pub fn count(&self, index: Option<&Index>) {
+        let set = |own: &AtomicUsize, total: &AtomicUsize, bytes: usize| {
+            total.fetch_add(bytes.wrapping_sub(own.swap(bytes, Relaxed)), Relaxed);
+        };
+        set(&self.memory, &self.totals.memory, index.map_or(0, Index::memory));
+        set(&self.buffer, &self.totals.buffers, index.map_or(0, Index::buffer_memory));
+        self.files.store(index.map_or(0, Index::file_bytes), Relaxed);
+    }
+
+    /// An equal part of `bytes` for each index.
+    pub fn share(&self, bytes: usize) -> usize {
+        bytes / self.totals.indexes.load(Relaxed)
+    }
+
+    /// Memory of the buffers of all indexes, in bytes.
+    pub fn total_buffers(&self) -> usize {
+        self.totals.buffers.load(Relaxed)
     }
 
     /// Memory of all indexes, in bytes.
@@ -63,14 +94,8 @@ impl Usage {
         KeyMemory::begin(limit, &self.totals.large_keys)
     }
 
-    /// The memory of the pending keys of all indexes, in bytes.
-    pub fn pending_bytes(&self) -> Arc<AtomicUsize> {
+    pub fn pending_bytes(&self) -> PendingMemory {
         Arc::clone(&self.totals.pending_bytes)
-    }
-
-    /// Whether the index would fit if all had equal parts of the limit.
-    pub fn is_within_share(&self, limit: usize) -> bool {
-        self.memory() <= limit / self.totals.indexes.load(Relaxed)
     }
 
     /// Called while the index is catching up, with the number of keys that it has yet to read.
@@ -90,7 +115,7 @@ impl Usage {
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        self.set_memory(0);
+        self.count(None);
         self.totals.indexes.fetch_sub(1, Relaxed);
     }
 }

@@ -8,7 +8,7 @@ use crate::error::Result;
 /// Units of work between two checks of the time. A unit takes up to a microsecond.
 pub const CHECK_INTERVAL: usize = 1000;
 /// Number of bytes that one unit of work copies or compares.
-pub(crate) const BYTES_OF_UNIT: usize = 256;
+pub const BYTES_OF_UNIT: usize = 256;
 /// Maximum weight of the items that are sorted between two checks.
 const SORTED_AT_ONCE: usize = 4096;
 
@@ -44,7 +44,7 @@ pub trait Host: Memory {
 }
 
 /// A stable sort that `memory` can end. `weight` is the units of work that one comparison takes, on average.
-pub(crate) fn sort<T>(
+pub fn sort<T>(
     items: &mut [T],
     weight: usize,
     memory: &dyn Memory,
@@ -63,7 +63,7 @@ pub(crate) fn sort<T>(
 }
 
 /// The weight for a [`sort`] of items of which a comparison reads these bytes.
-pub(crate) fn weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
+pub fn weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
     let count = bytes.len().max(1);
     1 + bytes.sum::<usize>() / count / BYTES_OF_UNIT
 }

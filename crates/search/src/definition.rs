@@ -7,9 +7,11 @@ use std::sync::Arc;
 use aryavarth_containment::contain;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_values::catalog::IndexEntry;
+use aryavarth_vectors::VectorIndex;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{Index, SavedGraphs, Schema, SearchError};
+use crate::schema::FieldKind;
+use crate::{Schema, SearchError};
 
 /// Maximum length of a name or an alias, in bytes.
 const LONGEST_NAME: usize = 1024;
@@ -41,8 +43,12 @@ impl Definition {
         Definition::check_length(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
-            // Each node creates an empty index, outside of contained work.
-            Index::new(Arc::clone(&schema), &SavedGraphs::new());
+            // Each node creates empty graphs, outside of contained work.
+            for field in &schema.fields {
+                if let FieldKind::Vector(vector) = field.kind {
+                    VectorIndex::new(vector.shape);
+                }
+            }
             Ok(schema)
         };
         let schema = contain("schema", parse).map_err(|it| SearchError::Host(it.to_string()))??;

@@ -52,7 +52,7 @@ pub struct Stored {
 
 /// The values of one field.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Values {
+pub enum Values {
     Missing,
     /// The words of each text, or a list with the tags.
     Terms(Vec<TermList>),
@@ -63,7 +63,7 @@ pub(crate) enum Values {
 
 /// All that an index keeps of a key.
 #[derive(Clone, Debug)]
-pub(crate) struct Document {
+pub struct Document {
     /// For each field: its values, and the text by which it is sorted if it is `SORTABLE`.
     pub fields: Vec<(Values, Option<Vec<u8>>)>,
     pub language: Language,
@@ -72,7 +72,7 @@ pub(crate) struct Document {
 
 /// How a value of a JSON document is returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JsonForm {
+pub enum JsonForm {
     /// The first match. A string has no quotes.
     First,
     /// An array of all matches, from dialect 3 on.
@@ -80,7 +80,7 @@ pub(crate) enum JsonForm {
 }
 
 /// A content whose JSON is parsed when a path needs it.
-pub(crate) struct Opened<'m> {
+pub struct Opened<'m> {
     pub content: Content,
     parsed: OnceCell<Extracted<Json>>,
     /// What is left for all paths in this document.

@@ -40,7 +40,7 @@ impl SearchError {
     }
 }
 
-pub(crate) fn invalid(text: impl Into<String>) -> SearchError {
+pub fn invalid(text: impl Into<String>) -> SearchError {
     SearchError::Invalid(text.into())
 }
 

@@ -50,7 +50,7 @@ pub struct Found {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub enum Direction {
     Ascending,
     Descending,
 }
@@ -68,7 +68,7 @@ impl Direction {
 }
 
 impl Value {
-    pub(crate) fn number(&self) -> Option<f64> {
+    pub fn number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_number(text),
@@ -76,7 +76,7 @@ impl Value {
         }
     }
 
-    pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
+    pub fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(number_text(*number).into_bytes().into()),
             Value::Text(text) => Some(text.into()),
@@ -84,7 +84,7 @@ impl Value {
         }
     }
 
-    pub(crate) fn is_true(&self) -> bool {
+    pub fn is_true(&self) -> bool {
         match self {
             Value::Null => false,
             Value::Number(number) => *number != 0.0,
@@ -94,7 +94,7 @@ impl Value {
     }
 
     /// A total order: null, numbers, texts, lists.
-    pub(crate) fn compare(&self, other: &Value) -> Ordering {
+    pub fn compare(&self, other: &Value) -> Ordering {
         let kind = |value: &Value| match value {
             Value::Null => 0,
             Value::Number(_) => 1,
@@ -112,7 +112,7 @@ impl Value {
         }
     }
 
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         OVERHEAD
             + match self {
                 Value::Null | Value::Number(_) => 0,
@@ -165,24 +165,24 @@ pub(crate) fn number_text(number: f64) -> String {
 }
 
 /// The units of work to find a name by passing so many others.
-pub(crate) fn lookup_cost(names: usize, name: &[u8]) -> usize {
+pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
     names * (4 + name.len()) / BYTES_OF_UNIT
 }
 
 impl Row {
     /// As [`get`](Row::get), and spends the work of finding and reading the value.
-    pub(crate) fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
+    pub fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
         let value = self.get(name);
         let units = 1 + lookup_cost(self.fields.len(), name) + value.memory() / BYTES_OF_UNIT;
         memory.spend(units).map(|()| value)
     }
 
-    pub(crate) fn get(&self, name: &[u8]) -> &Value {
+    pub fn get(&self, name: &[u8]) -> &Value {
         let found = self.fields.iter().find(|(known, _)| known == name);
         found.map_or(&Value::Null, |(_, value)| value)
     }
 
-    pub(crate) fn set(&mut self, name: &[u8], value: Value) {
+    pub fn set(&mut self, name: &[u8], value: Value) {
         match self.fields.iter_mut().find(|(known, _)| known == name) {
             Some(field) => field.1 = value,
             None => self.fields.push((name.to_vec(), value)),

@@ -7,7 +7,7 @@ use crate::error::{Result, invalid};
 const LONGEST_TERM: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TermList {
+pub struct TermList {
     bytes: Vec<u8>,
     /// Where each term ends in `bytes`. The values of a key are far shorter than 4 GiB.
     ends: Vec<u32>,

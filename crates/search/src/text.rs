@@ -9,7 +9,7 @@ pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into
     or such that the their then there these they this to was will with";
 
 /// Shorter words of documents are not stemmed.
-pub(crate) const SHORTEST_STEMMED: usize = 4;
+pub const SHORTEST_STEMMED: usize = 4;
 
 const LANGUAGES: &[(&str, Algorithm)] = &[
     ("english", Algorithm::English),
@@ -40,7 +40,7 @@ const MISSING_LANGUAGES: &str =
 
 /// A row of the table of languages. The default is English.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Language(u8);
+pub struct Language(u8);
 
 impl Language {
     pub fn parse(name: &[u8]) -> Result<Language> {
@@ -56,6 +56,11 @@ impl Language {
 
     pub fn name(self) -> &'static str {
         LANGUAGES[usize::from(self.0)].0
+    }
+
+    /// Below 32. The files of indexes contain it.
+    pub fn number(self) -> u8 {
+        self.0
     }
 
     /// Whether no spaces separate its words. Then each ideograph is indexed as a word, and a word of a query is

@@ -383,7 +383,7 @@ fn launch(
     let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
-    jobs.push(start_indexing(&server).map_err(Error::io("start a thread"))?);
+    jobs.extend(start_indexing(&server).map_err(Error::io("start a thread"))?);
     jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     if server.cluster.is_some() {
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
@@ -416,16 +416,23 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
     Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
 }
 
-fn start_indexing(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("aryavarth-index".to_owned());
-    thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || {
+fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
+    let start = |name: &str, work: fn(&Server)| {
+        let (server, thread) =
+            (Arc::clone(server), std::thread::Builder::new().name(name.to_owned()));
+        thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || work(&server))
+    };
+    let indexing = start("aryavarth-index", |server| {
         aryavarth_indexer::keep_current(&server.data, &server.search, || {
             // Commands report an error of the catalog.
             let catalog = server.catalog.current(&server.data).ok()?;
             Some(catalog.indexes.values().cloned().collect())
         });
-    })
+    })?;
+    Ok([
+        indexing,
+        start("aryavarth-merge", |it| aryavarth_indexer::keep_merging(&it.data, &it.search))?,
+    ])
 }
 
 /// Logs the start, unless a person started the server in a terminal: `main` greets that person.

@@ -112,6 +112,8 @@ settings! {
         /// Maximum memory of all search indexes; above it, a large index fails; 0 for half of the
         /// memory that the process can use
         "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
+        /// Memory of the recent changes of a search index, above which they are written to its files
+        "search-buffer-size" search_buffer_size: Bytes = Bytes(8 << 20), [1 << 10, 64 << 20] "", Live;
         /// Duration after which a search fails if it has no `TIMEOUT`, or if others wait for it; 0 for no limit
         "search-timeout" search_timeout: Milliseconds =
             Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;

@@ -60,14 +60,10 @@ impl VectorIndex {
             if !seen.insert(fingerprint) {
                 continue;
             }
-            let node = old.remove(&fingerprint).unwrap_or_else(|| match &mut self.body {
-                Body::Flat(nodes) => nodes.allocate(),
-                Body::Graph(graph) => graph.add(fingerprint),
-            });
+            let node = old.remove(&fingerprint).unwrap_or_else(|| self.add(fingerprint));
             // A known fingerprint is encoded too, so that edges are all that it can get wrong.
-            let nodes = self.nodes_mut();
-            nodes.fingerprints[node] = fingerprint;
-            nodes.assign(node, document, vector);
+            let coder = self.nodes().coder;
+            coder.encode(vector, self.nodes_mut().assign(node, document));
         }
         for node in old.into_values() {
             match &mut self.body {
@@ -79,6 +75,43 @@ impl VectorIndex {
             && nodes.vectors() == 0
         {
             **nodes = Nodes::new(nodes.coder);
+        }
+    }
+
+    fn add(&mut self, fingerprint: u64) -> u32 {
+        let node = match &mut self.body {
+            Body::Flat(nodes) => nodes.allocate(),
+            Body::Graph(graph) => graph.add(fingerprint),
+        };
+        self.nodes_mut().fingerprints[node] = fingerprint;
+        node
+    }
+
+    /// Gives the vectors of a document to one that has none.
+    pub fn renumber(&mut self, old: u32, new: u32) {
+        let nodes = self.nodes_mut();
+        for node in nodes.disown(old) {
+            nodes.assign(node, new);
+        }
+    }
+
+    /// The fingerprint and the code of each vector of a document.
+    pub fn codes(&self, document: u32) -> Vec<u8> {
+        let (nodes, mut bytes) = (self.nodes(), Vec::new());
+        for node in nodes.of_document(document) {
+            bytes.extend(nodes.fingerprints[node].to_le_bytes());
+            bytes.extend(nodes.code_bytes(node));
+        }
+        bytes
+    }
+
+    /// As [`Self::set`] for a new document, with the [`Self::codes`] from an index of the same shape.
+    pub fn set_codes(&mut self, document: u32, codes: &[u8]) {
+        let vectors = codes.chunks_exact(8 + self.nodes().coder.row_width());
+        for (fingerprint, code) in vectors.filter_map(<[u8]>::split_first_chunk) {
+            let node = self.add(u64::from_le_bytes(*fingerprint));
+            let row = self.nodes_mut().assign(node, document);
+            row.iter_mut().zip(code).for_each(|(digit, byte)| *digit = *byte as i8);
         }
     }
 

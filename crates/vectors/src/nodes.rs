@@ -92,14 +92,18 @@ impl Nodes {
         self.free.insert(node);
     }
 
-    /// Makes `node` hold a vector of `document`.
-    pub fn assign(&mut self, node: u32, document: u32, vector: &[f32]) {
-        self.coder.encode(vector, self.codes.row_mut(node));
+    /// Makes `node` hold a vector of `document`. Returns its code, which the caller sets.
+    pub fn assign(&mut self, node: u32, document: u32) -> &mut [i8] {
         self.firsts.grow_to(document + 1);
         let next = std::mem::replace(&mut self.firsts[document], Link::to(node));
         self.owners[node] = Owner { document: Link::to(document), next };
         self.vectors += 1;
         self.documents += usize::from(next.get().is_none());
+        self.codes.row_mut(node)
+    }
+
+    pub fn code_bytes(&self, node: u32) -> impl Iterator<Item = u8> {
+        self.codes.row(node).iter().map(|byte| *byte as u8)
     }
 
     /// Takes all nodes from a document. They keep their codes.

@@ -4,7 +4,7 @@
 pub const PATH: &str = "crates/xtask/src/rules.rs";
 
 /// The crates and confined libraries that each crate may use, besides those for its tests. The
-/// command line builds quickly because it reaches neither the server nor object storage.
+/// command line builds quickly because it reaches neither the server, object storage nor tantivy.
 pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("acl", "engine resp settings topology values"),
     ("backup", "exit topology"),
@@ -23,9 +23,12 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("exit", "engine"),
     (
         "indexer",
-        "acl cluster containment data engine heap resp search settings topology values write-path",
+        "acl cluster containment data engine heap postings resp search search-index settings topology \
+         values write-path",
     ),
-    ("search", "containment heap json resp values vectors"),
+    ("postings", "engine heap tantivy"),
+    ("search", "containment json resp values vectors"),
+    ("search-index", "heap postings resp search values vectors"),
     ("resp", "heap"),
     ("lifecycle", "client resp testkit"),
     ("cluster", "engine replication settings topology"),
@@ -37,7 +40,8 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "server",
         "acl backup client commands connections data engine exit mio cluster object-storage os \
-         replication resp lua settings topology values write-path heap indexer json search containment",
+         replication resp lua settings topology values write-path heap indexer json search \
+         search-index containment",
     ),
     ("settings", "engine resp topology"),
     ("sim", "cluster engine replication server settings testkit topology values"),
@@ -47,7 +51,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// Libraries that a crate may use only if its row above names them.
-pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tonic"];
+pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
 
 /// Crates whose top-level modules have an order. The module with the name of the crate holds the
 /// state of all features, and may import them.

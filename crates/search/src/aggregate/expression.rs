@@ -19,7 +19,7 @@ const LEVELS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
 
 #[derive(Debug)]
-pub(crate) enum Expression {
+pub enum Expression {
     Constant(Value),
     Property(Vec<u8>),
     Not(Box<Expression>),

@@ -22,7 +22,7 @@ pub(super) type Arguments<'a> = &'a [Cow<'a, Value>];
 type Body = fn(Arguments<'_>) -> Option<Value>;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Function(Body);
+pub struct Function(Body);
 
 /// The name, the number of arguments, and the body.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[

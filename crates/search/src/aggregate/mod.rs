@@ -9,9 +9,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-pub(crate) use self::expression::Expression;
-use self::reducer::Accumulator;
-pub(crate) use self::reducer::Reducer;
+pub use self::expression::Expression;
+pub use self::reducer::{Accumulator, Reducer};
 use crate::budget::{BYTES_OF_UNIT, Host, sort, weight};
 use crate::error::Result;
 use crate::request::Cursor;
@@ -19,12 +18,12 @@ use crate::row::{Direction, Found, Row, Value, lookup_cost};
 
 #[derive(Debug)]
 pub struct Aggregation {
-    pub(crate) steps: Vec<Step>,
-    pub(crate) cursor: Option<Cursor>,
+    pub steps: Vec<Step>,
+    pub cursor: Option<Cursor>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub enum Step {
     Apply(Expression, Vec<u8>),
     Filter(Expression),
     Group(Vec<Vec<u8>>, Vec<Reducer>),
@@ -40,11 +39,17 @@ pub(crate) fn property(word: &[u8]) -> Vec<u8> {
 
 impl Aggregation {
     /// Number of documents after which no further one changes the result.
-    pub(crate) fn needed_rows(&self) -> usize {
+    pub fn needed_rows(&self) -> usize {
         match self.steps.iter().find(|step| !matches!(step, Step::Apply(..))) {
             Some(Step::Limit(window)) => window.end,
             _ => usize::MAX,
         }
+    }
+
+    /// The keys and reducers of the first step, if it is a `GROUPBY` that can take its rows in any order.
+    pub fn unordered_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
+        let Step::Group(keys, reducers) = self.steps.first()? else { return None };
+        reducers.iter().all(Reducer::ignores_order).then_some((keys, reducers))
     }
 }
 
@@ -100,7 +105,7 @@ struct State {
     groups: Vec<Vec<Accumulator>>,
 }
 
-pub(crate) struct Pipeline<'p> {
+pub struct Pipeline<'p> {
     steps: &'p [Step],
     states: Vec<State>,
     results: Vec<Row>,
@@ -115,6 +120,13 @@ impl<'p> Pipeline<'p> {
 
     pub fn push(&mut self, row: Row) -> Result<()> {
         self.push_from(0, row)
+    }
+
+    /// Adds a whole group to an [unordered grouping](Aggregation::unordered_grouping). Its key is new.
+    pub fn push_group(&mut self, key: Vec<Value>, accumulators: Vec<Accumulator>) {
+        let state = &mut self.states[0];
+        state.numbers.insert(key.into_iter().map(Ordered).collect(), state.groups.len());
+        state.groups.push(accumulators);
     }
 
     fn push_from(&mut self, first: usize, mut row: Row) -> Result<()> {

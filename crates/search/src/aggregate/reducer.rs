@@ -9,7 +9,7 @@ use crate::row::{Direction, Row, Value};
 use crate::words::{Words, bad};
 
 #[derive(Debug)]
-pub(crate) struct Reducer {
+pub struct Reducer {
     /// The name of the result.
     pub name: Vec<u8>,
     function: Function,
@@ -35,7 +35,7 @@ enum Function {
 
 /// What a reducer remembers of one group.
 #[derive(Default)]
-pub(super) struct Accumulator {
+pub struct Accumulator {
     count: usize,
     /// The sum, the minimum or the maximum.
     number: f64,
@@ -46,14 +46,14 @@ pub(super) struct Accumulator {
 
 impl Accumulator {
     /// Number of values that it keeps.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.values.len() + self.distinct.len()
     }
 }
 
 impl Reducer {
     /// Parses `function count argument … [AS name]`.
-    pub fn parse(words: &mut Words<'_>) -> Result<Reducer> {
+    pub(crate) fn parse(words: &mut Words<'_>) -> Result<Reducer> {
         let name = quoted(words.value("REDUCE")?).to_ascii_uppercase();
         let all = words.list(&name)?;
         let mut list = all;
@@ -102,7 +102,14 @@ impl Reducer {
         self.input.iter().chain(by).map(Vec::as_slice)
     }
 
-    pub(super) fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn Memory) -> Result<()> {
+    pub(super) fn ignores_order(&self) -> bool {
+        !matches!(
+            self.function,
+            Function::ToList | Function::FirstValue(_) | Function::RandomSample(_)
+        )
+    }
+
+    pub fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn Memory) -> Result<()> {
         let value = self.input.as_ref().map_or(Ok(&Value::Null), |name| row.read(name, memory))?;
         match (&self.function, value.number()) {
             (Function::Count, _) => {}

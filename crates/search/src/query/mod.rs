@@ -19,7 +19,7 @@ use crate::schema::FieldNumber;
 use crate::text::Language;
 
 #[derive(Debug)]
-pub(crate) struct Query {
+pub struct Query {
     pub filter: Node,
     pub nearest: Option<Nearest>,
     /// The distances of range queries that have a name.
@@ -27,7 +27,7 @@ pub(crate) struct Query {
 }
 
 #[derive(Debug)]
-pub(crate) enum Node {
+pub enum Node {
     All,
     And(Vec<Node>, Proximity),
     /// Without children it matches nothing.
@@ -47,14 +47,14 @@ pub(crate) enum Node {
 
 /// How close to each other the words of an intersection must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Proximity {
+pub struct Proximity {
     /// Maximum number of other words between them.
     pub slop: Option<usize>,
     pub is_ordered: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Pattern {
+pub enum Pattern {
     Exact(Vec<u8>),
     /// The word itself, and in fields with stems all words with this stem.
     Stemmed {
@@ -70,7 +70,7 @@ pub(crate) enum Pattern {
 
 /// A vector to compare with.
 #[derive(Debug)]
-pub(crate) struct Similarity {
+pub struct Similarity {
     pub field: FieldNumber,
     pub vector: Vec<f32>,
     /// Infinite for `KNN`.
@@ -80,7 +80,7 @@ pub(crate) struct Similarity {
 }
 
 #[derive(Debug)]
-pub(crate) struct Nearest {
+pub struct Nearest {
     pub count: usize,
     pub to: Similarity,
     /// The name of the distance in results.
@@ -116,14 +116,18 @@ impl Proximity {
 
     /// Whether one position can be chosen from each list, so that they are close enough. The lists
     /// are sorted.
-    pub fn is_met(self, lists: &[Vec<usize>], host: &dyn Host) -> Result<bool> {
+    #[inline]
+    pub fn is_met(self, lists: &[&[u32]], host: &dyn Host) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
-        let from =
-            |list: &[usize], at: usize| list.get(list.partition_point(|it| *it < at)).copied();
+        let from = |list: &[u32], at: u32| list.get(list.partition_point(|it| *it < at)).copied();
         let may_be_first = if self.is_ordered { &lists[..1] } else { lists };
-        for &first in may_be_first.iter().flatten() {
-            host.spend(1 + lists.len() / 16)?;
-            let is_near = |at: Option<usize>| at.is_some_and(|at| at - first <= longest);
+        let mut searches = 0;
+        for &first in may_be_first.iter().copied().flatten() {
+            searches += lists.len();
+            if searches >= 256 {
+                host.spend(std::mem::take(&mut searches) / 16)?;
+            }
+            let is_near = |at: Option<u32>| at.is_some_and(|at| (at - first) as usize <= longest);
             let is_met = match self.is_ordered {
                 true => is_near(lists[1..].iter().try_fold(first, |at, list| from(list, at + 1))),
                 false => lists.iter().all(|list| is_near(from(list, first))),

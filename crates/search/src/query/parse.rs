@@ -41,7 +41,7 @@ pub(super) struct Parser<'a> {
 }
 
 impl Query {
-    pub fn parse(
+    pub(crate) fn parse(
         text: &[u8],
         schema: &Schema,
         options: &QueryOptions<'_>,

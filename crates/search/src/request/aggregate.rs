@@ -7,12 +7,11 @@ use aryavarth_resp::Args;
 
 use super::common::{Common, check_name, distances, named, not_loaded, window};
 use super::search::direction;
-use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, PARSING_COST, Request};
+use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, PARSING_COST, Request, Scorer};
 use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
 use crate::budget::Memory;
 use crate::document::JsonForm;
 use crate::error::{Result, invalid, limit};
-use crate::index::Scorer;
 use crate::query::Query;
 use crate::schema::{FieldKind, Schema};
 use crate::words::Words;

@@ -2,10 +2,9 @@
 
 use std::ops::Range;
 
-use super::{Defaults, MAX_OUTPUTS, Origin};
+use super::{Defaults, MAX_OUTPUTS, Origin, Scorer};
 use crate::document::JsonForm;
 use crate::error::{Result, SearchError, invalid, limit, quoted};
-use crate::index::Scorer;
 use crate::query::{Query, QueryOptions};
 use crate::schema::Schema;
 use crate::text::Language;

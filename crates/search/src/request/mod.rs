@@ -2,17 +2,18 @@
 
 mod aggregate;
 mod common;
+mod scorer;
 mod search;
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::scorer::Scorer;
 use crate::aggregate::{Aggregation, Pipeline};
 use crate::budget::{Host, sort, weight};
 use crate::document::JsonForm;
 use crate::error::Result;
-use crate::index::Scorer;
 use crate::query::{Query, Similarity};
 use crate::row::{Direction, Found, Rank, Row};
 use crate::schema::{FieldNumber, Schema, Selector};
@@ -30,16 +31,16 @@ pub struct Request {
     /// In milliseconds; 0 for no limit.
     pub timeout: u64,
     pub dialect: u32,
-    pub(crate) schema: Arc<Schema>,
-    pub(crate) query: Query,
-    pub(crate) scorer: Scorer,
-    pub(crate) json_form: JsonForm,
+    pub schema: Arc<Schema>,
+    pub query: Query,
+    pub scorer: Scorer,
+    pub json_form: JsonForm,
     /// The keys of `INKEYS`.
-    pub(crate) keys: Option<Vec<Vec<u8>>>,
+    pub keys: Option<Vec<Vec<u8>>>,
     /// The fields of each row, by name.
-    pub(crate) outputs: Vec<(Vec<u8>, Origin)>,
+    pub outputs: Vec<(Vec<u8>, Origin)>,
     /// Whether the whole document follows them.
-    pub(crate) shows_all_fields: bool,
+    pub shows_all_fields: bool,
 }
 
 #[derive(Debug)]
@@ -67,12 +68,12 @@ pub enum Part<'a> {
 /// The options of `FT.SEARCH`.
 #[derive(Debug)]
 pub struct Listing {
-    pub(crate) window: Range<usize>,
-    pub(crate) sort: Option<(Origin, Direction)>,
-    pub(crate) shows_content: bool,
-    pub(crate) shows_scores: bool,
-    pub(crate) shows_payloads: bool,
-    pub(crate) shows_sort_keys: bool,
+    pub window: Range<usize>,
+    pub sort: Option<(Origin, Direction)>,
+    pub shows_content: bool,
+    pub shows_scores: bool,
+    pub shows_payloads: bool,
+    pub shows_sort_keys: bool,
 }
 
 /// The options of `WITHCURSOR`.
@@ -86,7 +87,7 @@ pub struct Cursor {
 
 /// Where a value of a row comes from.
 #[derive(Clone, Debug)]
-pub(crate) enum Origin {
+pub enum Origin {
     Key,
     Score,
     /// The distance of `KNN`.
@@ -111,7 +112,7 @@ impl Origin {
 
 impl Listing {
     /// The order of the results.
-    pub(crate) fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
+    pub fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
         match &self.sort {
             Some((_, direction)) => direction
                 .compare(&one.sort_key, &other.sort_key)
@@ -131,7 +132,7 @@ impl Request {
     }
 
     /// The fields of a hash that a row needs.
-    pub(crate) fn needed_fields(&self) -> Vec<&[u8]> {
+    pub fn needed_fields(&self) -> Vec<&[u8]> {
         let is_shown = matches!(self.kind, Kind::Search(Listing { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
         let named = self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema));

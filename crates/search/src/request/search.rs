@@ -5,10 +5,11 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{Common, distances, named, not_loaded, window};
-use super::{Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, PARSING_COST, Request};
+use super::{
+    Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, PARSING_COST, Request, Scorer,
+};
 use crate::budget::Memory;
 use crate::error::{Result, invalid, limit};
-use crate::index::Scorer;
 use crate::query::{self, Node, Proximity, Query};
 use crate::row::Direction;
 use crate::schema::{FieldKind, Flag, Schema};

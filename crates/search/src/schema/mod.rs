@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth_json::Path;
 
 pub use self::fields::separator_before;
-pub(crate) use self::vector::VectorField;
+pub use self::vector::VectorField;
 use crate::aggregate::Expression;
 use crate::error::{Result, invalid};
 use crate::text::Language;
@@ -28,32 +28,32 @@ pub struct Schema {
     /// Never empty.
     pub prefixes: Vec<Vec<u8>>,
     /// The condition of `FILTER`, with its text.
-    pub(crate) filter: Option<(Vec<u8>, Expression)>,
-    pub(crate) language: Language,
-    pub(crate) language_field: Option<Selector>,
-    pub(crate) score: f64,
-    pub(crate) score_field: Option<Selector>,
-    pub(crate) payload_field: Option<Selector>,
-    pub(crate) stop_words: BTreeSet<Vec<u8>>,
-    pub(crate) has_own_stop_words: bool,
+    pub filter: Option<(Vec<u8>, Expression)>,
+    pub language: Language,
+    pub language_field: Option<Selector>,
+    pub score: f64,
+    pub score_field: Option<Selector>,
+    pub payload_field: Option<Selector>,
+    pub stop_words: BTreeSet<Vec<u8>>,
+    pub has_own_stop_words: bool,
     /// Options by which Redis stores less. Here they change nothing.
-    pub(crate) hints: Vec<String>,
-    pub(crate) fields: Vec<Field>,
+    pub hints: Vec<String>,
+    pub fields: Vec<Field>,
 }
 
 /// The place of a field in [`Schema::fields`].
-pub(crate) type FieldNumber = usize;
+pub type FieldNumber = usize;
 
 /// Where a document has a value: in a field of a hash, or at a path.
 #[derive(Clone, Debug)]
-pub(crate) struct Selector {
+pub struct Selector {
     pub text: Vec<u8>,
     /// `None` in an index of hashes.
     pub path: Option<Path>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Field {
+pub struct Field {
     /// Shared with the requests that name the field, as a parsed path is large.
     pub selector: Arc<Selector>,
     /// The name in queries.
@@ -63,7 +63,7 @@ pub(crate) struct Field {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum FieldKind {
+pub enum FieldKind {
     Text { weight: f64 },
     Tag { separator: Option<u8> },
     Numeric,
@@ -73,7 +73,7 @@ pub(crate) enum FieldKind {
 
 /// In the order of `FT.INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Flag {
+pub enum Flag {
     CaseSensitive,
     Sortable,
     /// The value by which a field is sorted keeps its case.
@@ -125,6 +125,10 @@ impl Field {
     pub fn is_text(&self) -> bool {
         matches!(self.kind, FieldKind::Text { .. })
     }
+
+    pub fn has_stems(&self) -> bool {
+        self.is_text() && !self.has(Flag::NoStem)
+    }
 }
 
 impl Selector {
@@ -153,12 +157,12 @@ impl Schema {
         names
     }
 
-    pub(crate) fn find(&self, name: &[u8]) -> Option<FieldNumber> {
+    pub fn find(&self, name: &[u8]) -> Option<FieldNumber> {
         self.fields.iter().position(|field| field.name == name)
     }
 
     /// Where the value is that a client calls `name`. `None` if no document can have it.
-    pub(crate) fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
+    pub fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
         match self.find(name) {
             Some(number) => Some(Arc::clone(&self.fields[number].selector)),
             None => Selector::new(self.source, name).ok().map(Arc::new),

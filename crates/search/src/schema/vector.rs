@@ -11,7 +11,7 @@ const METRICS: [(&str, Metric); 3] =
     [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VectorField {
+pub struct VectorField {
     pub shape: Shape,
     pub number_type: NumberType,
     /// `EF_RUNTIME`
@@ -21,7 +21,7 @@ pub(crate) struct VectorField {
 
 /// How a hash or a parameter has a number, in little-endian order. Distances use 32 bits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NumberType {
+pub struct NumberType {
     pub name: &'static str,
     pub bytes: usize,
     decode: fn(&[u8]) -> Vec<f32>,
@@ -54,7 +54,7 @@ fn each<const N: usize>(bytes: &[u8], decode: impl Fn([u8; N]) -> f32) -> Vec<f3
 
 impl VectorField {
     /// Parses `FLAT|HNSW count name value …`.
-    pub fn parse(words: &mut Words<'_>) -> Result<VectorField> {
+    pub(crate) fn parse(words: &mut Words<'_>) -> Result<VectorField> {
         let mut graph = match words.keyword().as_deref() {
             Some("FLAT") => None,
             Some("HNSW") => Some(GraphOptions { m: 16, ef_construction: 200 }),

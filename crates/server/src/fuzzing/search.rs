@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search::{
-    Content, Defaults, Host, Index, Memory, Part, Request, Result, SavedGraphs, Schema,
-    SearchError, Stored, Wanted,
+    Content, Defaults, Host, Memory, Part, Request, Result, Schema, SearchError, Stored, Wanted,
 };
+use aryavarth_search_index::{Index, SavedGraphs};
 
 /// Maximum bytes of one search. Each check of the time counts as a kilobyte.
 const MOST: usize = 16 << 20;
@@ -44,11 +44,13 @@ pub fn search(bytes: &[u8]) -> usize {
     let Ok(schema) = Schema::parse(OwnedRequest::of(words).args()).map(Arc::new) else { return 0 };
     let host = OneDocument { content: Content::Json(document.to_vec()), used: Cell::new(0) };
     let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
-    index.set(
-        b"key",
-        Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
-        &host,
-    );
+    index
+        .set(
+            b"key",
+            Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
+            &host,
+        )
+        .expect("the index has no files");
     index.end_loading();
     let (words, defaults) = (OwnedRequest::of(lines), Defaults { dialect: 2, timeout: 0 });
     let requests = [Request::search, Request::aggregate]

@@ -16,10 +16,9 @@
     reason = "the files belong to Redis, and are no part of the store"
 )]
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
@@ -95,7 +94,7 @@ pub(crate) fn prepare(server: &Server, disk: Arc<TransientDisk>) -> Option<PathB
     tracing::warn!(values_in = %disk.place(), "nothing is kept: `save` is empty, and `appendonly` is no");
     server.transience.begin(disk);
     server.log.durability.set(Durability::Os);
-    server.search.stop_saving_graphs();
+    server.search.stop_saving();
     let config = server.config.current();
     let path = dump_path(&config);
     if own_files::files_with_data(&config).iter().any(|file| *file != path) {
@@ -169,7 +168,7 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     mark.clear()?;
     server.transience.end();
     own_files::take_over(next, server.config.sources());
-    server.search.resume_saving_graphs();
+    server.search.resume_saving();
     tracing::info!(directory = %next.dir.display(), "data is kept from now on");
     Ok(())
 }

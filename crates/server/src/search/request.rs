@@ -144,12 +144,7 @@ impl SearchRequest {
         let Some(field) = words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) else {
             return running.keys(&server.search, &self.definition, part);
         };
-        running.read(&server.search, &self.definition, |index, host| {
-            index
-                .tags(field, part)?
-                .map(|tag| host.reserve(tag.len()).map(|()| tag.to_vec()))
-                .collect()
-        })
+        running.read(&server.search, &self.definition, |index, host| index.tags(field, part, host))
     }
 }
 

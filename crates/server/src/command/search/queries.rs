@@ -7,9 +7,8 @@ use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::{Definition, answer_for, command_error};
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
-use aryavarth_search::{
-    Counts, Kind, Part, write_field_list, write_info, write_info_of_empty, write_rows, write_search,
-};
+use aryavarth_search::{Kind, Part, write_field_list, write_rows, write_search};
+use aryavarth_search_index::{Counts, Info};
 use aryavarth_values::catalog;
 use aryavarth_values::integer::parse_i64;
 
@@ -109,7 +108,7 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         match describe(search, server, reply) {
             // An operator needs the description most when an index of this node or another lacks memory.
             Err(error) if error.to_string().starts_with("OOM ") => {
-                write_info_of_empty(name, schema, &error.to_string(), reply);
+                Info::of_empty(name, schema, &error.to_string(), reply.protocol()).write(reply);
                 Ok(())
             }
             outcome => outcome,
@@ -128,11 +127,12 @@ fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>)
     };
     let parts = ask_shards(server, definition, words.args(), &running.host())?;
     let counts = parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
-    running.read(&server.search, definition, |index, _| {
-        let counts = counts.unwrap_or_else(|| index.counts(Part::Whole));
-        write_info(&definition.name, index, counts, reply);
-        Ok(())
-    })
+    let info = running.read(&server.search, definition, |index, _| {
+        let counts = counts.map_or_else(|| index.counts(Part::Whole), Ok)?;
+        Ok(Info::of(&definition.name, index, counts, reply.protocol()))
+    })?;
+    info.write(reply);
+    Ok(())
 }
 
 /// `FT.TAGVALS index field`
@@ -194,8 +194,7 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             }
             let running = search.begin(server)?.of_shards(queues);
             if words.is(0, "FT.INFO") {
-                let counts =
-                    running.read(indexer, definition, |index, _| Ok(index.counts(part)))?;
+                let counts = running.read(indexer, definition, |index, _| index.counts(part))?;
                 reply.array(2);
                 [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
             } else {

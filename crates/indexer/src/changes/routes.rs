@@ -1,0 +1,58 @@
+//! Finds the indexes that cover a key: one lookup for each length that a prefix has.
+
+use std::collections::BTreeMap;
+
+use aryavarth::KeyspaceNumber;
+use aryavarth_topology::reserved::is_reserved;
+
+use super::{Inbox, Key};
+
+#[derive(Default)]
+pub(super) struct Routes {
+    all: Vec<Inbox>,
+    by_length: BTreeMap<usize, BTreeMap<Key, Vec<Inbox>>>,
+}
+
+impl Routes {
+    pub fn add(&mut self, prefix: &[u8], inbox: &Inbox) {
+        let prefixes = self.by_length.entry(prefix.len()).or_default();
+        for list in [prefixes.entry(prefix.into()).or_default(), &mut self.all] {
+            if !list.contains(inbox) {
+                list.push(inbox.clone());
+            }
+        }
+    }
+
+    pub fn remove(&mut self, prefix: &[u8], inbox: &Inbox) {
+        self.all.retain(|other| other != inbox);
+        let prefixes = self.by_length.entry(prefix.len()).or_default();
+        let mut list = prefixes.remove(prefix).unwrap_or_default();
+        list.retain(|other| other != inbox);
+        if !list.is_empty() {
+            prefixes.insert(prefix.into(), list);
+        } else if prefixes.is_empty() {
+            self.by_length.remove(&prefix.len());
+        }
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Inbox> {
+        self.all.iter()
+    }
+
+    /// An index comes once for each of its prefixes that the key has.
+    pub fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Inbox> {
+        let lengths = self.by_length.range(..=key.len());
+        lengths
+            .filter_map(|(length, all)| all.get(&key[..*length]))
+            .filter(|_| !is_reserved(key))
+            .flatten()
+    }
+
+    pub fn deliver(&self, (keyspace, key): (KeyspaceNumber, &[u8])) {
+        for mut pending in self.covering(key).map(Inbox::lock) {
+            if pending.keyspace == keyspace {
+                pending.add(key.into());
+            }
+        }
+    }
+}

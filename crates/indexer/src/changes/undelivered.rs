@@ -1,0 +1,60 @@
+//! Changes that are noted once for all indexes. A change stays here until they have it, so several threads
+//! can deliver at the same time.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::{Changed, STEP};
+
+/// Maximum memory, in bytes. Keys may use only a part: a writer can deliver them by itself.
+const MAX_BYTES: usize = 32 << 20;
+const MAX_WITH_KEYS: usize = 1 << 20;
+
+#[derive(Default)]
+pub(super) struct Undelivered {
+    /// With the values of `clock` at their first and their last write.
+    changes: BTreeMap<Changed, [u64; 2]>,
+    clock: u64,
+    bytes: usize,
+}
+
+/// A visit of all changes that existed at its start.
+pub(super) struct Pass {
+    start: u64,
+    next: Bound<Changed>,
+}
+
+impl Undelivered {
+    /// Returns false if there is no room.
+    pub fn add(&mut self, changed: Changed) -> bool {
+        self.clock += 1;
+        let most = if matches!(changed, Changed::Key(..)) { MAX_WITH_KEYS } else { MAX_BYTES };
+        match self.changes.get_mut(&changed) {
+            Some([_, last]) => *last = self.clock,
+            None if self.bytes > most => return false,
+            None => {
+                self.bytes += changed.memory();
+                self.changes.insert(changed, [self.clock; 2]);
+            }
+        }
+        true
+    }
+
+    pub fn begin_pass(&self) -> Pass {
+        Pass { start: self.clock, next: Bound::Unbounded }
+    }
+
+    pub fn next_batch(&self, pass: &mut Pass) -> Option<Vec<Changed>> {
+        let batch = self.changes.range((pass.next.as_ref(), Bound::Unbounded)).take(STEP);
+        pass.next = Bound::Excluded(batch.clone().last()?.0.clone());
+        Some(batch.filter(|(_, [first, _])| *first <= pass.start).map(|it| it.0.clone()).collect())
+    }
+
+    /// Removes a delivered change, unless it was written again during the pass.
+    pub fn remove(&mut self, changed: &Changed, pass: &Pass) {
+        if self.changes.get(changed).is_some_and(|[_, last]| *last <= pass.start) {
+            self.changes.remove(changed);
+            self.bytes -= changed.memory();
+        }
+    }
+}

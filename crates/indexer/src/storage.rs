@@ -1,0 +1,77 @@
+//! Where indexes keep their files.
+//!
+//! ```text
+//!  search/NAME.*                segments
+//!  search-graphs/HASH           edges of graphs
+//!  segments/search-checkpoint   which segments each index has, and for which position of the store
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use aryavarth::KvStore;
+use aryavarth_postings::{Destination, Folder, PostingsError};
+use aryavarth_search_index::Index;
+
+use crate::graph_files::GraphFiles;
+
+pub(crate) struct Storage {
+    folder: Arc<Folder>,
+    pub graphs: GraphFiles,
+    /// Whether the directory must stay unchanged.
+    is_stopped: AtomicBool,
+    /// Whether the last flush has failed. Only the first failure is logged.
+    is_failing: AtomicBool,
+    /// Rises with each change that is worth a checkpoint.
+    version: AtomicU64,
+}
+
+impl Storage {
+    pub fn of(store: &KvStore) -> Storage {
+        let folder = Folder::new(Arc::clone(store.place().0), store.directory().join("search"));
+        let graphs = GraphFiles::in_directory(store.directory());
+        let (is_stopped, is_failing, version) = Default::default();
+        Storage { folder, graphs, is_stopped, is_failing, version }
+    }
+
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+
+    pub fn resume(&self) {
+        self.is_stopped.store(false, Relaxed);
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Relaxed)
+    }
+
+    /// `None` while it is stopped.
+    pub fn folder(&self) -> Option<&Arc<Folder>> {
+        (!self.is_stopped()).then_some(&self.folder)
+    }
+
+    pub fn note_change(&self) {
+        self.version.fetch_add(1, Relaxed);
+    }
+
+    pub fn version(&self) -> u64 {
+        self.version.load(Relaxed)
+    }
+
+    /// Writes the buffer of an index as a segment. If the disk refuses it, it stays in memory until a
+    /// merge moves it.
+    pub fn flush(&self, index: &mut Index) -> Result<(), PostingsError> {
+        self.note_change();
+        if let Some(folder) = self.folder() {
+            let outcome = index.flush(Destination::Folder(folder));
+            match (self.is_failing.swap(outcome.is_err(), Relaxed), outcome) {
+                (_, Ok(())) => return Ok(()),
+                (false, Err(error)) => tracing::warn!(%error, "search indexes grow in memory"),
+                (true, Err(_)) => {}
+            }
+        }
+        index.flush(Destination::Memory)
+    }
+}

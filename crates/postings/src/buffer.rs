@@ -1,0 +1,83 @@
+//! The newest documents, in memory. Each can be found as soon as it is added.
+
+use std::collections::BTreeMap;
+
+use crate::columns::GrowingColumn;
+
+#[derive(Default)]
+pub struct Buffer {
+    pub(crate) terms: BTreeMap<Box<[u8]>, List>,
+    pub(crate) columns: Vec<GrowingColumn>,
+    documents: u32,
+}
+
+/// The postings of a term.
+#[derive(Default)]
+pub(crate) struct List {
+    /// For each document: its number, the count of its positions, and these.
+    numbers: Vec<u32>,
+    /// Where the last document begins.
+    last: u32,
+    pub documents: u32,
+}
+
+impl Buffer {
+    pub fn documents(&self) -> u32 {
+        self.documents
+    }
+
+    /// Begins the next document, to which the other methods add.
+    pub fn begin_document(&mut self) {
+        self.documents += 1;
+    }
+
+    /// Adds an occurrence. Positions must not decrease. Returns whether the buffer lacked the term.
+    pub fn add_term(&mut self, term: &[u8], position: u32) -> bool {
+        let document = self.documents - 1;
+        if let Some(list) = self.terms.get_mut(term) {
+            list.add(document, position);
+            return false;
+        }
+        self.terms.entry(term.into()).or_default().add(document, position);
+        true
+    }
+
+    /// Adds a term without documents. Merges keep it as long as its [target](crate::Merge::target_of).
+    pub fn add_link(&mut self, term: &[u8]) {
+        self.terms.entry(term.into()).or_default();
+    }
+
+    /// Appends to the value of the document, which is empty at first.
+    pub fn add_value(&mut self, column: usize, bytes: &[u8]) {
+        if column >= self.columns.len() {
+            self.columns.resize_with(column + 1, GrowingColumn::default);
+        }
+        self.columns[column].append(self.documents - 1, bytes);
+    }
+}
+
+impl List {
+    fn add(&mut self, document: u32, position: u32) {
+        if self.numbers.get(self.last as usize) != Some(&document) {
+            self.last = self.numbers.len() as u32;
+            self.numbers.extend([document, 0]);
+            self.documents += 1;
+        }
+        self.numbers[self.last as usize + 1] += 1;
+        self.numbers.push(position);
+    }
+
+    pub fn last_document(&self) -> Option<u32> {
+        self.numbers.get(self.last as usize).copied()
+    }
+
+    /// Each document, with its positions.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &[u32])> {
+        let mut rest = &self.numbers[..];
+        std::iter::from_fn(move || {
+            let (&[document, count], behind) = rest.split_first_chunk()?;
+            rest = &behind[count as usize..];
+            Some((document, &behind[..count as usize]))
+        })
+    }
+}

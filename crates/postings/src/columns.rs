@@ -1,0 +1,128 @@
+//! A value for each document, which takes no decoding.
+//!
+//! ```text
+//!  file     │ column │ column │ … │ for each: end of its values u32, its end u32 │ columns u32 │ documents u32 │
+//!  column   │ values │ the end of each value u32, unless all have the same length │
+//! ```
+
+use std::io::{self, Write};
+
+use crate::error::Result;
+use crate::files::CheckedFile;
+
+type Number = [u8; 4];
+
+fn read(number: &Number) -> usize {
+    u32::from_le_bytes(*number) as usize
+}
+
+fn encode(number: usize) -> Number {
+    u32::try_from(number).expect("a layer is far smaller than 4 GiB").to_le_bytes()
+}
+
+/// One column of one layer.
+#[derive(Clone, Copy, Default)]
+pub struct Column<'l> {
+    values: &'l [u8],
+    /// Later documents have empty values.
+    ends: &'l [Number],
+    /// The length of each value if `ends` is empty.
+    width: usize,
+    /// The number of the first document.
+    pub(crate) base: u32,
+}
+
+impl<'l> Column<'l> {
+    #[inline]
+    pub fn get(&self, document: u32) -> &'l [u8] {
+        let place = (document - self.base) as usize;
+        match self.ends.get(place) {
+            Some(end) => &self.values[self.ends[..place].last().map_or(0, read)..read(end)],
+            None => &self.values[place * self.width..][..self.width],
+        }
+    }
+
+    /// Whether all values are empty.
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct GrowingColumn {
+    values: Vec<u8>,
+    ends: Vec<Number>,
+}
+
+impl GrowingColumn {
+    pub fn append(&mut self, document: u32, bytes: &[u8]) {
+        self.ends.resize(document as usize, encode(self.values.len()));
+        self.values.extend_from_slice(bytes);
+        self.ends.push(encode(self.values.len()));
+    }
+
+    pub fn column(&self) -> Column<'_> {
+        Column { values: &self.values, ends: &self.ends, ..Column::default() }
+    }
+}
+
+/// Where the columns of a file are.
+#[derive(Default)]
+pub(crate) struct ColumnTable {
+    ends: Vec<[Number; 2]>,
+    pub documents: u32,
+}
+
+impl ColumnTable {
+    pub fn read(file: &CheckedFile) -> Result<ColumnTable> {
+        let end = file.length().saturating_sub(8);
+        let counts = file.read(end..end + 8)?.as_chunks().0;
+        let table = file.read(end.saturating_sub(8 * read(&counts[0]))..end)?;
+        let ends = table.as_chunks().0.as_chunks().0.to_vec();
+        Ok(ColumnTable { ends, documents: read(&counts[1]) as u32 })
+    }
+
+    pub fn columns(&self) -> usize {
+        self.ends.len()
+    }
+
+    fn start_of(&self, number: usize) -> usize {
+        self.ends[..number].last().map_or(0, |[_, end]| read(end))
+    }
+
+    pub fn column<'f>(&self, file: &'f CheckedFile, number: usize) -> Result<Column<'f>> {
+        let Some([middle, end]) = self.ends.get(number) else { return Ok(Column::default()) };
+        let start = self.start_of(number);
+        let (values, ends) = file.read(start..read(end))?.split_at(read(middle) - start);
+        let width = if ends.is_empty() { values.len() / self.documents as usize } else { 0 };
+        Ok(Column { values, ends: ends.as_chunks().0, width, base: 0 })
+    }
+
+    /// Writes the next column.
+    pub fn write_column<'v>(
+        &mut self,
+        file: &mut impl Write,
+        values: impl Iterator<Item = &'v [u8]> + Clone,
+    ) -> io::Result<()> {
+        let (mut length, mut width, mut has_ends) = (0, None, false);
+        for value in values.clone() {
+            file.write_all(value)?;
+            length += value.len();
+            has_ends |= *width.get_or_insert(value.len()) != value.len();
+        }
+        let middle = self.start_of(self.ends.len()) + length;
+        let (mut end_of_value, mut end) = (0, middle);
+        for value in values.take_while(|_| has_ends) {
+            end_of_value += value.len();
+            end += size_of::<Number>();
+            file.write_all(&encode(end_of_value))?;
+        }
+        self.ends.push([middle, end].map(encode));
+        Ok(())
+    }
+
+    pub fn write(&self, file: &mut impl Write) -> io::Result<()> {
+        file.write_all(self.ends.as_flattened().as_flattened())?;
+        file.write_all([self.ends.len(), self.documents as usize].map(encode).as_flattened())
+    }
+}

@@ -1,0 +1,142 @@
+//! Reads a file, and checks each block when it is first used.
+
+use std::fmt::{self, Display};
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+
+use aryavarth::disk::{Access, Disk, DiskFile};
+use tantivy::HasLen;
+use tantivy::directory::{FileHandle, OwnedBytes};
+
+use super::{BLOCK, checksum, mapping};
+use crate::error::{PostingsError, Result};
+
+/// Number of blocks that are requested from the disk at once. The mapping reads single pages.
+const READ_AHEAD: usize = 64;
+
+pub(crate) struct CheckedFile {
+    path: PathBuf,
+    /// `None` for a segment in memory.
+    file: Option<Arc<dyn DiskFile>>,
+    blocks: OwnedBytes,
+    checksums: OwnedBytes,
+    /// A bit for each block.
+    checked: Box<[AtomicU64]>,
+    corruption: OnceLock<PostingsError>,
+}
+
+impl fmt::Debug for CheckedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CheckedFile({})", self.path.display())
+    }
+}
+
+impl CheckedFile {
+    pub fn open(disk: &dyn Disk, path: PathBuf) -> Result<CheckedFile> {
+        let file = disk.open(&path, Access::ReadOnly);
+        match file.and_then(|file| Ok((mapping::content_of(&file)?, file))) {
+            Ok((content, file)) => CheckedFile::new(path, Some(file), content),
+            Err(error) => Err(PostingsError::Corrupt { path, detail: error.to_string() }),
+        }
+    }
+
+    pub(super) fn new(
+        path: PathBuf,
+        file: Option<Arc<dyn DiskFile>>,
+        content: OwnedBytes,
+    ) -> Result<CheckedFile> {
+        let length = content.last_chunk().map_or(0, |it| u64::from_le_bytes(*it) as usize);
+        let count = length.div_ceil(BLOCK);
+        if length.checked_add(4 * count + 8) != Some(content.len()) || length == 0 {
+            return Err(PostingsError::Corrupt { path, detail: "wrong length".to_owned() });
+        }
+        let (blocks, checksums) = content.split(length);
+        let checked = (0..count.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
+        Ok(CheckedFile { path, file, blocks, checksums, checked, corruption: OnceLock::new() })
+    }
+
+    /// In bytes, without the checksums.
+    pub fn length(&self) -> usize {
+        self.blocks.len()
+    }
+
+    pub fn read(&self, range: Range<usize>) -> Result<&[u8]> {
+        let bytes =
+            self.blocks.get(range.clone()).ok_or_else(|| self.fail("a read past the end"))?;
+        let (mut next, end) = (range.start / BLOCK, range.end.div_ceil(BLOCK));
+        while next < end {
+            match (self.checked[next / 64].load(Relaxed) >> (next % 64)).trailing_ones() {
+                0 => self.check(next..end.min(next + READ_AHEAD))?,
+                checked => next += checked as usize,
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Checks the blocks with these bytes, also those that were checked before.
+    pub fn verify(&self, range: Range<usize>) -> Result<()> {
+        let end = range.end.min(self.length()).div_ceil(BLOCK);
+        let mut starts = (range.start / BLOCK..end).step_by(READ_AHEAD);
+        starts.try_for_each(|start| self.check(start..end.min(start + READ_AHEAD)))
+    }
+
+    fn check(&self, blocks: Range<usize>) -> Result<()> {
+        let start = blocks.start * BLOCK;
+        self.read_ahead(start..self.length().min(blocks.end * BLOCK));
+        for (number, block) in blocks.zip(self.blocks[start..].chunks(BLOCK)) {
+            if checksum(&self.path, number, block) != self.checksums[4 * number..][..4] {
+                return Err(self.fail(format_args!("wrong checksum at offset {}", number * BLOCK)));
+            }
+            self.checked[number / 64].fetch_or(1 << (number % 64), Relaxed);
+        }
+        Ok(())
+    }
+
+    fn read_ahead(&self, range: Range<usize>) {
+        if let Some(file) = &self.file
+            && !file.is_resident(range.start.midpoint(range.end) as u64, 1)
+        {
+            file.will_need(range.start as u64, range.len());
+        }
+    }
+
+    /// Marks the file as corrupt.
+    pub fn fail(&self, detail: impl Display) -> PostingsError {
+        let error =
+            || PostingsError::Corrupt { path: self.path.clone(), detail: detail.to_string() };
+        self.corruption.get_or_init(error).clone()
+    }
+
+    /// The first error of a read. An unreadable page gives zeros, and shows only here.
+    pub fn corruption(&self) -> Option<PostingsError> {
+        if self.file.as_ref().is_some_and(|file| file.has_faulted()) {
+            self.fail("a page is unreadable");
+        }
+        self.corruption.get().cloned()
+    }
+
+    pub fn sync(&self) -> Result<()> {
+        // After a failed sync, the content on the disk is unknown.
+        self.file.iter().try_for_each(|file| file.sync()).map_err(|error| self.fail(error))
+    }
+}
+
+impl HasLen for CheckedFile {
+    fn len(&self) -> usize {
+        self.length()
+    }
+}
+
+impl FileHandle for CheckedFile {
+    fn read_bytes(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
+        self.read(range.clone()).map_err(io::Error::other)?;
+        if range.len() > 2 * BLOCK {
+            self.read_ahead(range.clone());
+        }
+        Ok(self.blocks.slice(range))
+    }
+}

@@ -1,0 +1,35 @@
+//! Lends the mapping of a file to tantivy.
+
+use std::io;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use aryavarth::disk::DiskFile;
+use stable_deref_trait::StableDeref;
+use tantivy::directory::OwnedBytes;
+
+/// The content of a read-only file. It is a copy only on a disk without mappings.
+pub(super) fn content_of(file: &Arc<dyn DiskFile>) -> io::Result<OwnedBytes> {
+    let length = file.length() as usize;
+    Ok(match file.lend(0, length) {
+        Some(_) => OwnedBytes::new(Mapping { file: Arc::clone(file), length }),
+        None => OwnedBytes::new(file.read_copy(0, length)?),
+    })
+}
+
+struct Mapping {
+    file: Arc<dyn DiskFile>,
+    length: usize,
+}
+
+impl Deref for Mapping {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.file.lend(0, self.length).unwrap_or_default()
+    }
+}
+
+// SAFETY: the bytes are borrowed from the value behind the `Arc`. That value neither moves nor is
+// borrowed mutably while this clone of the `Arc` exists.
+unsafe impl StableDeref for Mapping {}

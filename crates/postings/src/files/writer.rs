@@ -1,0 +1,89 @@
+//! Writes a file with its checksums, to a disk or to memory.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aryavarth::disk::{Access, DiskFile};
+use tantivy::directory::{AntiCallToken, OwnedBytes, TerminatingWrite};
+
+use super::{BLOCK, CheckedFile, Claim, checksum};
+use crate::error::Result;
+
+/// Number of bytes that one call writes.
+const WRITTEN_AT_ONCE: usize = 16 * BLOCK;
+const MAX_LENGTH: u64 = u32::MAX as u64;
+
+pub(crate) struct FileWriter {
+    path: PathBuf,
+    /// Without a file, all bytes stay in `unwritten`.
+    file: Option<Arc<dyn DiskFile>>,
+    unwritten: Vec<u8>,
+    checksums: Vec<[u8; 4]>,
+    length: u64,
+}
+
+impl FileWriter {
+    /// Without a claim, the file is in memory.
+    pub fn create(claim: Option<&Claim>, extension: &str) -> io::Result<FileWriter> {
+        let path = claim.map_or_else(|| extension.into(), |claim| claim.path(extension));
+        let file =
+            claim.map(|it| it.disk().open(&path, Access::CreateNew { capacity: MAX_LENGTH }));
+        let (unwritten, checksums) = Default::default();
+        Ok(FileWriter { path, file: file.transpose()?, unwritten, checksums, length: 0 })
+    }
+
+    fn add_checksums(&mut self) {
+        for block in self.unwritten.chunks(BLOCK) {
+            self.checksums.push(checksum(&self.path, self.checksums.len(), block));
+        }
+    }
+
+    fn write_out(&mut self) -> io::Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let offset = file.length();
+        file.allocate(offset + self.unwritten.len() as u64)?;
+        file.write_at(offset, &self.unwritten)?;
+        self.unwritten.clear();
+        Ok(())
+    }
+
+    /// Writes the checksums. The file is not synced.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.add_checksums();
+        self.unwritten.extend(self.checksums.as_flattened());
+        self.unwritten.extend(self.length.to_le_bytes());
+        self.write_out()
+    }
+
+    /// A copy of a finished file in memory.
+    pub fn to_file(&self) -> Result<CheckedFile> {
+        CheckedFile::new(self.path.clone(), None, OwnedBytes::new(self.unwritten.clone()))
+    }
+}
+
+impl Write for FileWriter {
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<usize> {
+        if self.file.is_some() {
+            if self.unwritten.len() == WRITTEN_AT_ONCE {
+                self.add_checksums();
+                self.write_out()?;
+            }
+            bytes = &bytes[..bytes.len().min(WRITTEN_AT_ONCE - self.unwritten.len())];
+        }
+        self.unwritten.extend_from_slice(bytes);
+        self.length += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl TerminatingWrite for &mut FileWriter {
+    fn terminate_ref(&mut self, _: AntiCallToken) -> io::Result<()> {
+        crate::library::write_footer(self)?;
+        self.finish()
+    }
+}

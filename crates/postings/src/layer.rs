@@ -1,0 +1,159 @@
+//! Reads the terms and columns of a buffer or a segment.
+
+use std::collections::btree_map;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Range;
+
+use tantivy::termdict::TermStreamer;
+
+use crate::buffer::{Buffer, List};
+use crate::columns::{Column, GrowingColumn};
+use crate::error::Result;
+use crate::fuzzy::{Fuzzy, Prefixed};
+use crate::postings::Postings;
+use crate::segment::Segment;
+
+/// A buffer or a segment, whose documents are numbered from a base on.
+#[derive(Clone, Copy)]
+pub struct Layer<'l> {
+    source: Source<'l>,
+    base: u32,
+}
+
+#[derive(Clone, Copy)]
+enum Source<'l> {
+    Buffer(&'l Buffer),
+    Segment(&'l Segment),
+}
+
+impl<'l> Layer<'l> {
+    pub fn of_buffer(buffer: &'l Buffer, base: u32) -> Layer<'l> {
+        Layer { source: Source::Buffer(buffer), base }
+    }
+
+    pub fn of_segment(segment: &'l Segment, base: u32) -> Layer<'l> {
+        Layer { source: Source::Segment(segment), base }
+    }
+
+    pub(crate) fn segment(self) -> Option<&'l Segment> {
+        if let Source::Segment(segment) = self.source { Some(segment) } else { None }
+    }
+
+    pub fn documents(self) -> Range<u32> {
+        match self.source {
+            Source::Buffer(buffer) => self.base..self.base + buffer.documents(),
+            Source::Segment(segment) => self.base..self.base + segment.documents(),
+        }
+    }
+
+    pub(crate) fn columns(self) -> usize {
+        match self.source {
+            Source::Buffer(buffer) => buffer.columns.len(),
+            Source::Segment(segment) => segment.columns(),
+        }
+    }
+
+    pub fn column(self, number: usize) -> Result<Column<'l>> {
+        let mut column = match self.source {
+            Source::Buffer(it) => {
+                it.columns.get(number).map(GrowingColumn::column).unwrap_or_default()
+            }
+            Source::Segment(segment) => segment.column(number)?,
+        };
+        column.base = self.base;
+        Ok(column)
+    }
+
+    pub fn find(self, term: &[u8]) -> Result<Option<Postings<'l>>> {
+        Ok(match self.source {
+            Source::Buffer(buffer) => {
+                buffer.terms.get(term).map(|it| Postings::buffered(it, self.base))
+            }
+            Source::Segment(segment) => {
+                let found = segment.reader.terms().get(term).map_err(|it| segment.fail(it))?;
+                found.map(|info| Postings::stored(segment, info, self.base))
+            }
+        })
+    }
+
+    /// The terms from `first` on, in order.
+    pub fn terms_from(self, first: &[u8]) -> Result<Terms<'l>> {
+        let stream = match self.source {
+            Source::Buffer(it) => {
+                Stream::Buffer(it.terms.range::<[u8], _>((Included(first), Unbounded)))
+            }
+            Source::Segment(segment) => {
+                Stream::Segment(segment, stream_from(segment, first)?.into())
+            }
+        };
+        Ok(Terms { stream, base: self.base })
+    }
+
+    /// Number of terms from `first` on and before `end`, which is not less.
+    pub fn count_between(self, first: &[u8], end: &[u8]) -> Result<usize> {
+        let segment = match self.source {
+            Source::Buffer(it) => {
+                return Ok(it.terms.range::<[u8], _>((Included(first), Excluded(end))).count());
+            }
+            Source::Segment(segment) => segment,
+        };
+        let rank = |term| {
+            stream_from(segment, term)
+                .map(|mut it| if it.advance() { it.term_ord() as usize } else { segment.terms() })
+        };
+        Ok(rank(end)? - rank(first)?)
+    }
+
+    /// Shows each term that consists of `prefix` and a word that `word` accepts, until `show` returns false.
+    pub fn each_similar(
+        self,
+        prefix: &[u8],
+        word: &Fuzzy,
+        show: &mut dyn FnMut(&[u8], Postings<'l>) -> bool,
+    ) -> Result<()> {
+        let automaton = Prefixed { prefix, word };
+        let Source::Segment(segment) = self.source else {
+            let mut terms = self.terms_from(prefix)?;
+            while let Some((term, postings)) = terms.next_with(prefix)
+                && (!automaton.accepts(term) || show(term, postings))
+            {}
+            return Ok(());
+        };
+        let terms = segment.reader.terms().search(automaton).into_stream();
+        let mut terms = terms.map_err(|error| segment.fail(error))?;
+        while let Some((term, info)) = terms.next()
+            && show(term, Postings::stored(segment, info.clone(), self.base))
+        {}
+        Ok(())
+    }
+}
+
+fn stream_from<'l>(segment: &'l Segment, first: &[u8]) -> Result<TermStreamer<'l>> {
+    segment.reader.terms().range().ge(first).into_stream().map_err(|error| segment.fail(error))
+}
+
+/// The terms of a layer, in order.
+pub struct Terms<'l> {
+    stream: Stream<'l>,
+    base: u32,
+}
+
+enum Stream<'l> {
+    Buffer(btree_map::Range<'l, Box<[u8]>, List>),
+    Segment(&'l Segment, Box<TermStreamer<'l>>),
+}
+
+impl<'l> Terms<'l> {
+    /// The next term, if it has this prefix.
+    pub fn next_with(&mut self, prefix: &[u8]) -> Option<(&[u8], Postings<'l>)> {
+        let next = match &mut self.stream {
+            Stream::Buffer(terms) => {
+                terms.next().map(|(term, list)| (&**term, Postings::buffered(list, self.base)))
+            }
+            Stream::Segment(segment, terms) => terms
+                .next()
+                .map(|(term, it)| (term, Postings::stored(segment, it.clone(), self.base))),
+        };
+        next.filter(|(term, _)| term.starts_with(prefix))
+    }
+}

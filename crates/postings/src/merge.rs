@@ -1,0 +1,199 @@
+//! Writes the current documents of adjacent layers as one segment. They keep their order.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::io;
+use std::sync::Arc;
+
+use tantivy::directory::CompositeWrite;
+use tantivy::postings::FieldSerializer;
+use tantivy::schema::IndexRecordOption::WithFreqsAndPositions;
+
+use crate::columns::ColumnTable;
+use crate::error::{PostingsError, Result};
+use crate::files::{EXTENSIONS, FileWriter, Folder};
+use crate::layer::Layer;
+use crate::library::FIELD;
+use crate::postings::Postings;
+use crate::segment::Segment;
+
+/// The new number of a document that is left out.
+const DROPPED: u32 = u32::MAX;
+
+#[derive(Clone, Copy)]
+pub enum Destination<'f> {
+    Folder(&'f Arc<Folder>),
+    Memory,
+}
+
+pub struct Merge<'m> {
+    /// Their documents are numbered without gaps.
+    pub layers: &'m [Layer<'m>],
+    pub is_current: &'m dyn Fn(u32) -> bool,
+    /// The term for which a [link](crate::Buffer::add_link) exists.
+    pub target_of: fn(&[u8]) -> Vec<u8>,
+    pub is_cancelled: &'m dyn Fn() -> bool,
+}
+
+impl Merge<'_> {
+    /// `None` if no document is current. The files are not synced.
+    pub fn write(&self, destination: Destination<'_>) -> Result<Option<Segment>> {
+        let (mut numbers, mut documents) = (Vec::new(), 0);
+        for document in self.layers.iter().flat_map(|layer| layer.documents()) {
+            let is_current = (self.is_current)(document);
+            numbers.push(if is_current { documents } else { DROPPED });
+            documents += u32::from(is_current);
+        }
+        if documents == 0 {
+            return Ok(None);
+        }
+        let folder =
+            if let Destination::Folder(folder) = destination { Some(folder) } else { None };
+        let writer =
+            Writer { merge: self, base: self.layers[0].documents().start, numbers, documents };
+        let written = writer.write(folder);
+        if let Some(corruption) = self.segments().find_map(Segment::corruption) {
+            return Err(corruption);
+        }
+        written.map(Some).map_err(|error| match (self.is_cancelled)() {
+            true => PostingsError::Cancelled,
+            false => PostingsError::NotWritten {
+                path: folder.map(|it| it.path().to_owned()).unwrap_or_default(),
+                detail: error.to_string(),
+            },
+        })
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.layers.iter().filter_map(|layer| layer.segment())
+    }
+}
+
+impl From<PostingsError> for io::Error {
+    fn from(error: PostingsError) -> io::Error {
+        io::Error::other(error)
+    }
+}
+
+struct Writer<'m> {
+    merge: &'m Merge<'m>,
+    base: u32,
+    /// The new number of each document from `base` on.
+    numbers: Vec<u32>,
+    documents: u32,
+}
+
+type Output<'o, 'f> = FieldSerializer<'o, &'f mut FileWriter>;
+
+impl Writer<'_> {
+    fn write(&self, folder: Option<&Arc<Folder>>) -> io::Result<Segment> {
+        let bytes: usize = self.merge.segments().map(Segment::bytes).sum();
+        let bytes = bytes as u64 * u64::from(self.documents) / self.numbers.len() as u64;
+        let claim = folder.map(|folder| folder.claim_new(bytes)).transpose()?;
+        // Bytes that have changed since their first check must not get a new checksum.
+        self.merge.segments().try_for_each(|segment| segment.verify(0..usize::MAX))?;
+
+        let [a, b, c, d] =
+            EXTENSIONS.map(|extension| FileWriter::create(claim.as_ref(), extension));
+        let mut files = [a?, b?, c?, d?];
+        let [inverted @ .., columns] = &mut files;
+        let mut parts = inverted.each_mut().map(CompositeWrite::wrap);
+        let [terms, postings, positions] = parts.each_mut().map(|part| part.for_field(FIELD));
+        self.write_terms(Output::create(
+            WithFreqsAndPositions,
+            0,
+            terms,
+            postings,
+            positions,
+            None,
+        )?)?;
+        parts.into_iter().try_for_each(CompositeWrite::close)?;
+        self.write_columns(columns)?;
+        Ok(match claim {
+            Some(claim) => Segment::of_claim(claim)?,
+            None => Segment::of_files(files.iter().map(FileWriter::to_file))?,
+        })
+    }
+
+    fn number(&self, document: u32) -> Option<u32> {
+        Some(self.numbers[(document - self.base) as usize]).filter(|it| *it != DROPPED)
+    }
+
+    fn check(&self) -> Result<()> {
+        if (self.merge.is_cancelled)() { Err(PostingsError::Cancelled) } else { Ok(()) }
+    }
+
+    fn write_terms(&self, mut output: Output<'_, '_>) -> io::Result<()> {
+        // The next term of each layer, and its postings.
+        let (mut queue, mut streams) = (BinaryHeap::new(), Vec::new());
+        for layer in self.merge.layers {
+            let mut terms = layer.terms_from(b"")?;
+            let Some((term, postings)) = terms.next_with(b"") else { continue };
+            queue.push(Reverse((term.to_vec(), streams.len())));
+            streams.push((*layer, terms, postings));
+        }
+        let (mut is_open, mut positions, mut gaps) = (false, Vec::new(), Vec::new());
+        while let Some(Reverse((mut term, place))) = queue.pop() {
+            self.check()?;
+            let (layer, terms, postings) = &mut streams[place];
+            if !is_open && self.is_needed(*layer, &term, postings)? {
+                output.new_term(&term, 0, true)?;
+                is_open = true;
+            }
+            if is_open && postings.count() > 0 {
+                postings.each_with_positions(&mut positions, |document, positions| {
+                    let Some(number) = self.number(document) else { return };
+                    let mut last = 0;
+                    gaps.clear();
+                    gaps.extend(positions.iter().map(|at| at - std::mem::replace(&mut last, *at)));
+                    output.write_doc(number, gaps.len() as u32, &gaps);
+                })?;
+            }
+            if queue.peek().is_none_or(|Reverse((next, _))| *next != term) {
+                output.close_term()?;
+                is_open = false;
+            }
+            if let Some((next, of_next)) = terms.next_with(b"") {
+                next.clone_into(&mut term);
+                *postings = of_next;
+                queue.push(Reverse((term, place)));
+            }
+        }
+        output.close()
+    }
+
+    /// Whether a current document has the term, or its target.
+    fn is_needed(&self, layer: Layer<'_>, term: &[u8], postings: &Postings<'_>) -> Result<bool> {
+        let dropped = self.numbers.len() - self.documents as usize;
+        if dropped == 0 || postings.count() > dropped {
+            return Ok(true);
+        }
+        let mut is_needed = false;
+        let note = |document| is_needed |= self.number(document).is_some();
+        if postings.count() > 0 {
+            postings.each(note)?;
+        } else if let Some(target) = layer.find(&(self.merge.target_of)(term))? {
+            target.each(note)?;
+        }
+        Ok(is_needed)
+    }
+
+    fn write_columns(&self, file: &mut FileWriter) -> io::Result<()> {
+        let (layers, mut table) = (self.merge.layers, ColumnTable::default());
+        table.documents = self.documents;
+        for number in 0..layers.iter().map(|layer| layer.columns()).max().unwrap_or(0) {
+            self.check()?;
+            let mut parts: Vec<_> =
+                layers.iter().map(|it| it.column(number)).collect::<Result<_>>()?;
+            if parts.iter().all(|part| part.is_empty()) {
+                parts.clear();
+            }
+            let values = parts.iter().zip(layers).flat_map(|(part, layer)| {
+                layer.documents().filter(|it| self.number(*it).is_some()).map(|it| part.get(it))
+            });
+            table.write_column(file, values)?;
+        }
+        table.write(file)?;
+        file.finish()
+    }
+}

@@ -1,0 +1,115 @@
+//! Segments answer as their buffers did, or report corruption.
+#![allow(clippy::disallowed_methods, reason = "the tests change files from outside")]
+
+use std::fs;
+use std::sync::Arc;
+
+use aryavarth::disk::OsDisk;
+
+use crate::*;
+
+/// The term `n` is in each nth document, so that some lists have several blocks.
+fn buffer(documents: impl Iterator<Item = u32>) -> Buffer {
+    let mut buffer = Buffer::default();
+    for document in documents {
+        buffer.begin_document();
+        for step in [1, 2, 3, 7, 250].into_iter().filter(|step| document % step == 0) {
+            let term = step.to_string();
+            (0..=document % 3)
+                .for_each(|it| _ = buffer.add_term(term.as_bytes(), it * step + document));
+            buffer.add_link(format!(">{term}").as_bytes());
+            buffer.add_value(usize::from(step > 3), term.as_bytes());
+        }
+        buffer.add_value(3, &document.to_le_bytes());
+    }
+    buffer
+}
+
+fn merge(
+    layers: &[Layer<'_>],
+    is_current: &dyn Fn(u32) -> bool,
+    to: Destination<'_>,
+) -> Result<Segment> {
+    let merge =
+        Merge { layers, is_current, target_of: |it| it[1..].to_vec(), is_cancelled: &|| false };
+    merge.write(to).map(Option::unwrap)
+}
+
+/// All that can be read of a layer.
+fn content(layer: Layer<'_>) -> Result<Vec<String>> {
+    let (mut lines, mut terms) = (Vec::new(), layer.terms_from(b"")?);
+    while let Some((term, postings)) = terms.next_with(b"") {
+        lines.push(format!("{term:?} {:?} {}", postings.last()?, layer.count_between(term, b"z")?));
+        postings.each(|document| lines.push(document.to_string()))?;
+        for step in [1, 5, 200] {
+            let some: Vec<u32> = layer.documents().step_by(step).collect();
+            postings.frequencies(&some, |place, count| lines.push(format!("{place} {count}")))?;
+            postings.positions(&some, |place, all| lines.push(format!("{place} {all:?}")))?;
+        }
+    }
+    for number in 0..5 {
+        let column = layer.column(number)?;
+        lines.extend(layer.documents().map(|document| format!("{:?}", column.get(document))));
+    }
+    Ok(lines)
+}
+
+#[test]
+fn a_merge_has_exactly_the_current_documents() {
+    let (first, second) = (buffer(0..512), buffer(512..900));
+    let segment = merge(&[Layer::of_buffer(&first, 9)], &|_| true, Destination::Memory).unwrap();
+    let layers = [Layer::of_segment(&segment, 0), Layer::of_buffer(&second, 512)];
+    for is_current in [|_| true, |it| it % 7 != 0, |it| it < 256, |it| it == 899] {
+        let merged = merge(&layers, &is_current, Destination::Memory).unwrap();
+        let wanted = buffer((0..900).filter(|it| is_current(*it)));
+        let [found, wanted] =
+            [Layer::of_segment(&merged, 3), Layer::of_buffer(&wanted, 3)].map(content);
+        assert_eq!(found.unwrap(), wanted.unwrap());
+    }
+}
+
+#[test]
+fn each_changed_byte_and_each_missing_end_is_found() {
+    let directory = tempfile::tempdir().unwrap();
+    let folder = Folder::new(Arc::new(OsDisk::new()), directory.path().to_owned());
+    let written =
+        merge(&[Layer::of_buffer(&buffer(0..3), 0)], &|_| true, Destination::Folder(&folder));
+    let name = written.unwrap().name().unwrap();
+    let read = || content(Layer::of_segment(&Segment::open(&folder, name)?, 0));
+    for file in fs::read_dir(directory.path()).unwrap() {
+        let path = file.unwrap().path();
+        let intact = fs::read(&path).unwrap();
+        for offset in 0..intact.len() {
+            let mut changed = intact.clone();
+            changed[offset] ^= 1 << (offset % 8);
+            for bytes in [&changed, &intact[..offset]] {
+                fs::write(&path, bytes).unwrap();
+                assert!(
+                    matches!(read(), Err(PostingsError::Corrupt { .. })),
+                    "{path:?} at {offset}"
+                );
+            }
+        }
+        fs::write(&path, intact).unwrap();
+        read().unwrap();
+    }
+}
+
+#[test]
+fn a_file_that_is_truncated_while_in_use_is_corrupt_and_is_removed_afterwards() {
+    let directory = tempfile::tempdir().unwrap();
+    let folder = Folder::new(Arc::new(OsDisk::new()), directory.path().to_owned());
+    let to = Destination::Folder(&folder);
+    let segment = merge(&[Layer::of_buffer(&buffer(0..3), 0)], &|_| true, to).unwrap();
+    let files = || fs::read_dir(directory.path()).unwrap().map(|it| it.unwrap().path());
+    fs::write(files().next().unwrap(), b"").unwrap();
+    fs::write(directory.path().join("notes.pos"), b"").unwrap();
+
+    let merged = merge(&[Layer::of_segment(&segment, 0)], &|_| true, to);
+    assert!(matches!(merged, Err(PostingsError::Corrupt { .. })));
+    folder.remove_unused();
+    assert_eq!(files().count(), 5);
+    drop(segment);
+    folder.remove_unused();
+    assert_eq!(files().count(), 1);
+}

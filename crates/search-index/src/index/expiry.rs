@@ -1,0 +1,38 @@
+//! Finds the keys that must be read again, as they or their fields have expired.
+
+use super::Index;
+use crate::error::Result;
+use crate::terms::{Space, integer_of};
+
+impl Index {
+    pub fn may_have_expired(&self, now: u64) -> bool {
+        self.first_deadline <= now
+    }
+
+    /// Up to `most` keys whose deadlines are not after `now`. A key is returned until it is set again.
+    pub fn expired(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
+        if !self.may_have_expired(now) {
+            return Ok(Vec::new());
+        }
+        let (mut expired, mut first) = (Vec::new(), u64::MAX);
+        for layer in self.layers.all() {
+            let mut terms =
+                layer.terms_from(&Space::DEADLINES.term(&self.first_deadline.to_be_bytes()))?;
+            while let Some((term, postings)) = terms.next_with(&Space::DEADLINES.0) {
+                let deadline = integer_of(term);
+                if deadline > now || expired.len() >= most {
+                    first = first.min(deadline);
+                    break;
+                }
+                postings.each(|document| {
+                    if expired.len() < most && self.current.contains(document) {
+                        expired.push(document);
+                        first = first.min(deadline);
+                    }
+                })?;
+            }
+        }
+        self.first_deadline = first;
+        expired.into_iter().map(|document| Ok(self.key(document)?.to_vec())).collect()
+    }
+}

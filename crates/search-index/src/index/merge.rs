@@ -1,0 +1,140 @@
+//! Writes the buffer as a segment, and merges segments. A merge needs the index only at its start and end.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use aryavarth_postings::{Destination, Layer, Merge, Result, Segment};
+use roaring::RoaringBitmap;
+
+use super::Index;
+use super::merge_policy::{self, Effort, Size};
+use crate::terms::word_of_form;
+
+/// Adjacent segments that should become one.
+pub struct PlannedMerge {
+    /// The place of the first one.
+    first: usize,
+    /// Each with the number of its first document.
+    segments: Vec<(Arc<Segment>, u32)>,
+    /// Their documents that were no longer current.
+    dropped: RoaringBitmap,
+}
+
+impl PlannedMerge {
+    /// `None` if no document remains.
+    pub fn write(
+        &self,
+        to: Destination<'_>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Option<Segment>> {
+        let layers = self.segments.iter().map(|(segment, base)| Layer::of_segment(segment, *base));
+        write(&Vec::from_iter(layers), &self.dropped, to, is_cancelled)
+    }
+
+    /// The length of the segments, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.segments.iter().map(|(segment, _)| segment.bytes()).sum()
+    }
+}
+
+fn write(
+    layers: &[Layer<'_>],
+    dropped: &RoaringBitmap,
+    to: Destination<'_>,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<Option<Segment>> {
+    let is_current = &|document| !dropped.contains(document);
+    Merge { layers, is_current, target_of: word_of_form, is_cancelled }.write(to)
+}
+
+impl Index {
+    /// Number of documents in the buffer, current or not.
+    pub fn buffered(&self) -> usize {
+        self.layers.buffer().documents().len()
+    }
+
+    /// Turns the buffer into a segment. After an error, the index is unchanged.
+    pub fn flush(&mut self, to: Destination<'_>) -> Result<()> {
+        let dropped = self.outdated(self.layers.buffer().documents());
+        let segment = write(&[self.layers.buffer()], &dropped, to, &|| false)?;
+        self.layers.replace_buffer(segment);
+        self.renumber(&dropped);
+        Ok(())
+    }
+
+    /// The next merge, if one is due. Segments in memory move to a folder, but none leaves one.
+    /// A merged segment has up to about `most_bytes`.
+    pub fn plan_merge(
+        &self,
+        effort: Effort,
+        to: Destination<'_>,
+        most_bytes: usize,
+    ) -> Option<PlannedMerge> {
+        let (segments, in_memory) = (self.segments(), |it: &Arc<Segment>| it.name().is_none());
+        let sizes = segments.iter().zip(self.layers.all()).map(|(segment, layer)| {
+            let is_movable = in_memory(segment) || matches!(to, Destination::Folder(_));
+            let current = self.current.range_cardinality(layer.documents());
+            (is_movable || current == 0).then(|| Size::of(segment, current, most_bytes))
+        });
+        let places = match (segments.iter().position(in_memory), to) {
+            _ if !self.unloaded.is_empty() => return None,
+            (Some(place), Destination::Folder(_)) => place..place + 1,
+            _ => merge_policy::choose(&Vec::from_iter(sizes), effort)?,
+        };
+        let base = |place| self.layers.at(place).documents().start;
+        Some(PlannedMerge {
+            first: places.start,
+            dropped: self.outdated(base(places.start)..base(places.end)),
+            segments: places.map(|place| (Arc::clone(&segments[place]), base(place))).collect(),
+        })
+    }
+
+    /// Replaces the segments of a plan by what it has written. Ignores a plan that is outdated.
+    pub fn finish_merge(&mut self, plan: &PlannedMerge, merged: Option<Segment>) {
+        let places = plan.first..plan.first + plan.segments.len();
+        let is_unchanged = places.clone().zip(&plan.segments).all(|(place, (segment, base))| {
+            self.segments().get(place).is_some_and(|it| Arc::ptr_eq(it, segment))
+                && self.layers.at(place).documents().start == *base
+        });
+        if is_unchanged {
+            self.layers.replace_segments(places, merged);
+            self.renumber(&plan.dropped);
+        }
+    }
+
+    fn outdated(&self, documents: Range<u32>) -> RoaringBitmap {
+        let mut outdated = RoaringBitmap::new();
+        outdated.insert_range(documents);
+        outdated.remove_run_compression();
+        outdated - &self.current
+    }
+
+    /// Closes the gaps that these documents leave.
+    fn renumber(&mut self, dropped: &RoaringBitmap) {
+        let Some(first) = dropped.min() else { return };
+        for vectors in self.vectors.values_mut() {
+            moves(self.indexed.range(first..), dropped)
+                .for_each(|(old, new)| vectors.renumber(old, new));
+        }
+        for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
+            let moved: RoaringBitmap =
+                moves(set.range(first..), dropped).map(|(_, new)| new).collect();
+            set.remove_range(first..);
+            *set |= moved;
+        }
+    }
+}
+
+/// The old and the new number of each of some sorted documents.
+fn moves(
+    documents: impl Iterator<Item = u32>,
+    dropped: &RoaringBitmap,
+) -> impl Iterator<Item = (u32, u32)> {
+    let (mut gaps, mut passed) = (dropped.iter().peekable(), 0);
+    documents.map(move |old| {
+        while gaps.next_if(|gap| *gap < old).is_some() {
+            passed += 1;
+        }
+        (old, old - passed)
+    })
+}

@@ -1,0 +1,80 @@
+//! Chooses segments to merge. Each segment costs a search a lookup, and each merge rewrites its documents.
+
+use std::ops::Range;
+
+use aryavarth_postings::Segment;
+
+/// The limits of a merged segment. They bound the memory and the time of a merge.
+const MAX_DOCUMENTS: f64 = 500_000.0;
+const MAX_TERMS: f64 = 2_000_000.0;
+const MAX_BYTES: usize = 256 << 20;
+/// Maximum number of segments in one merge.
+const MAX_MERGED: usize = 32;
+/// A segment with a lower share of current documents is rewritten.
+const MIN_CURRENT: f64 = 0.6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effort {
+    /// Keys keep changing, so each merge must save several segments.
+    Busy,
+    Idle,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    /// The share of its documents that are current.
+    current: f64,
+    /// The share of a full segment that they fill.
+    fill: f64,
+}
+
+impl Size {
+    pub fn of(segment: &Segment, current: u64, most_bytes: usize) -> Size {
+        let documents = f64::from(segment.documents());
+        let fill = (segment.terms() as f64 / MAX_TERMS)
+            .max(segment.bytes() as f64 / most_bytes.clamp(1, MAX_BYTES) as f64);
+        let current = current as f64 / documents;
+        Size { current, fill: current * fill.max(documents / MAX_DOCUMENTS) }
+    }
+}
+
+/// The longest run in which no segment dominates, or else a segment with much garbage. A segment
+/// without a size stays.
+pub(super) fn choose(sizes: &[Option<Size>], effort: Effort) -> Option<Range<usize>> {
+    let (fewest, largest_share) = match effort {
+        Effort::Busy => (8, 0.3),
+        Effort::Idle => (2, 0.8),
+    };
+    let mut best = 0..0;
+    for start in 0..sizes.len() {
+        let (mut sum, mut largest) = (0.0, 0.0);
+        for (count, size) in (1..=MAX_MERGED).zip(sizes[start..].iter().map_while(|it| *it)) {
+            (sum, largest) = (sum + size.fill, size.fill.max(largest));
+            if sum <= 1.0 && largest <= sum * largest_share && count >= fewest.max(best.len()) {
+                best = start..start + count;
+            }
+        }
+    }
+    let stale = sizes.iter().position(|size| size.is_some_and(|it| it.current < MIN_CURRENT));
+    Some(best).filter(|best| !best.is_empty()).or(stale.map(|place| place..place + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_flushes_leave_few_segments_and_rewrite_each_document_a_few_times() {
+        let (mut sizes, mut rewritten) = (Vec::new(), 0.0);
+        for _ in 0..1000 {
+            sizes.push(Some(Size { current: 1.0, fill: 0.003 }));
+            while let Some(places) = choose(&sizes, Effort::Busy) {
+                let fill = sizes[places.clone()].iter().flatten().map(|it| it.fill).sum();
+                rewritten += fill;
+                sizes.splice(places, [Some(Size { current: 1.0, fill })]);
+            }
+            assert!(sizes.len() <= 20, "{}", sizes.len());
+        }
+        assert!(rewritten < 4.0 * 3.0, "{rewritten}");
+    }
+}

@@ -1,0 +1,84 @@
+//! What a restart needs of an index besides the files of its segments. The buffer is not saved: the caller
+//! sets its keys again.
+
+use std::sync::Arc;
+
+use aryavarth_postings::{Folder, PostingsError, Segment, SegmentName};
+use roaring::RoaringBitmap;
+
+use super::{Index, Summary};
+use crate::columns;
+use crate::error::Result;
+
+/// Number of documents whose vectors are loaded in one step.
+const LOADED_AT_ONCE: u32 = 1024;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SavedIndex {
+    #[prost(fixed64, repeated, tag = 1)]
+    segments: Vec<u64>,
+    /// The current, the indexed and the failed documents.
+    #[prost(bytes = "vec", tag = 2)]
+    sets: Vec<u8>,
+    #[prost(message, required, tag = 3)]
+    summary: Summary,
+    #[prost(uint64, tag = 4)]
+    first_deadline: u64,
+}
+
+impl Index {
+    /// Also returns the keys in the buffer. `None` if the index has a part that is only in memory.
+    pub fn save(&self) -> Result<Option<(SavedIndex, Vec<Vec<u8>>)>> {
+        let names = self.segments().iter().map(|segment| Some(segment.name()?.0));
+        let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
+            return Ok(None);
+        };
+        let (buffered, mut summary, mut sets) =
+            (self.layers.buffer().documents(), self.summary.clone(), Vec::new());
+        for document in self.indexed.range(buffered.clone()) {
+            let entry = self.entry(document)?;
+            summary.length -= f64::from(entry.length);
+            summary.records -= u64::from(entry.records);
+        }
+        for mut set in [&self.current, &self.indexed, &self.failed].map(Clone::clone) {
+            set.remove_range(buffered.clone());
+            set.optimize();
+            set.serialize_into(&mut sets).expect("writing to a Vec cannot fail");
+        }
+        let keys = self.current.range(buffered).map(|it| Ok(self.key(it)?.to_vec()));
+        let saved = SavedIndex { segments, sets, summary, first_deadline: self.first_deadline };
+        Ok(Some((saved, keys.collect::<Result<_>>()?)))
+    }
+
+    /// Gives a new index the documents of a saved one with the same schema.
+    /// [`load_vectors`](Index::load_vectors) must follow.
+    pub fn resume(mut self, saved: SavedIndex, folder: &Arc<Folder>) -> Result<Index> {
+        let segments = saved.segments.iter().map(|name| Segment::open(folder, SegmentName(*name)));
+        self.layers
+            .replace_segments(0..0, segments.collect::<aryavarth_postings::Result<Vec<_>>>()?);
+        let (mut sets, end) = (&saved.sets[..], self.layers.buffer().documents().start);
+        for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
+            let read = RoaringBitmap::deserialize_from(&mut sets).ok();
+            *set =
+                read.filter(|it| it.max() < Some(end)).ok_or_else(|| PostingsError::Corrupt {
+                    path: folder.path().to_owned(),
+                    detail: "the segments lack documents".to_owned(),
+                })?;
+            set.remove_run_compression();
+        }
+        let unloaded = if self.vectors.is_empty() { 0..0 } else { 0..end };
+        Ok(Index { summary: saved.summary, first_deadline: saved.first_deadline, unloaded, ..self })
+    }
+
+    /// Copies the codes of some vectors from the files to memory. Returns false if all were loaded before.
+    pub fn load_vectors(&mut self) -> Result<bool> {
+        let step = self.unloaded.start..self.unloaded.end.min(self.unloaded.start + LOADED_AT_ONCE);
+        for document in self.indexed.range(step.clone()) {
+            for (field, vectors) in &mut self.vectors {
+                vectors.set_codes(document, self.layers.value(columns::values(*field), document)?);
+            }
+        }
+        self.unloaded.start = step.end;
+        Ok(!step.is_empty())
+    }
+}
