@@ -5,12 +5,15 @@
 //!  -a b            -(a b)           (-a) b
 //!  -a -b           (-a) (-b)        (-a) (-b)
 //!  @f:a b          @f:(a b)         (@f:a) b
+//!  @f:a b*         (@f:a) b*        @f:(a b*)
 //!  (a) (b) | c     a (b | c)        (a b) | c
 //! ```
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::scanner::Scanner;
+use super::terms::Start;
 use super::{Node, Proximity, Query, QueryOptions, Similarity, brackets, terms, vectors};
 use crate::budget::Memory;
 use crate::error::{Result, SearchError, invalid, limit, quoted};
@@ -143,14 +146,31 @@ impl Parser<'_> {
         }
     }
 
-    /// The unions of dialect 1, in which only plain words next to each other bind more tightly.
+    /// The unions of dialect 1.
     fn alternatives(&mut self, scope: &Scope) -> Parsed {
+        self.union(|parser| parser.unary(scope))
+    }
+
+    fn start(&mut self) -> Start {
+        self.peek();
+        terms::start(self)
+    }
+
+    /// In dialect 1, plain words next to each other are one part. Only the first two can be numbers.
+    fn plain_words(&mut self, scope: &Scope) -> Parsed {
+        let (proximity, count) = (self.options.proximity, Cell::new(0));
+        let is_more = |parser: &mut Self| match (parser.start(), count.replace(count.get() + 1)) {
+            (Start::Word, _) | (Start::Number, 0) => true,
+            (Start::Number | Start::Pattern | Start::Other, _) => false,
+        };
+        self.several(|it| terms::text(it, scope), is_more, |it| Node::And(it, proximity))
+    }
+
+    /// What `-`, `~` and a field apply to from dialect 2 on: one part, and the numbers and patterns after it.
+    fn with_patterns(&mut self, scope: &Scope) -> Parsed {
         let proximity = self.options.proximity;
-        let is_at_word = |parser: &mut Self| parser.peek().is_some() && parser.input.is_at_word();
-        self.union(|parser| match is_at_word(parser) {
-            true => parser.several(|it| it.unary(scope), is_at_word, |it| Node::And(it, proximity)),
-            false => parser.unary(scope),
-        })
+        let is_more = |parser: &mut Self| matches!(parser.start(), Start::Number | Start::Pattern);
+        self.several(|it| it.unary(scope), is_more, |it| Node::And(it, proximity))
     }
 
     fn unary(&mut self, scope: &Scope) -> Parsed {
@@ -177,7 +197,7 @@ impl Parser<'_> {
     fn operand(&mut self, scope: &Scope, ends: &[u8]) -> Parsed {
         match self.is_first_dialect() {
             true => self.intersection(ends, |parser| parser.alternatives(scope)),
-            false => self.unary(scope),
+            false => self.with_patterns(scope),
         }
     }
 
@@ -187,7 +207,7 @@ impl Parser<'_> {
             return if self.take(b')') { Ok(node) } else { Err(self.input.error()) };
         }
         if self.take(b'@') {
-            return self.of_fields();
+            return self.of_fields(scope);
         }
         if !self.is_first_dialect() && self.input.take_all(["ismissing", "("]) {
             self.input.expect("@")?;
@@ -198,11 +218,14 @@ impl Parser<'_> {
             }
             return Ok(Some(Node::Missing(number)));
         }
-        terms::text(self, scope)
+        match self.is_first_dialect() && matches!(self.start(), Start::Word | Start::Number) {
+            true => self.plain_words(scope),
+            false => terms::text(self, scope),
+        }
     }
 
     /// Parses what follows `@`.
-    fn of_fields(&mut self) -> Parsed {
+    fn of_fields(&mut self, outer: &Scope) -> Parsed {
         let start = self.input.at - 1;
         let mut fields = vec![self.field()?];
         while self.input.take_here("|") {
@@ -223,8 +246,9 @@ impl Parser<'_> {
         for field in &fields {
             self.expect_kind(*field, "TEXT", start)?;
         }
-        let scope = self.scope(fields.into_iter().flatten());
-        if self.is_first_dialect() { self.alternatives(&scope) } else { self.unary(&scope) }
+        let scope =
+            self.scope(fields.into_iter().flatten().filter(|it| outer.binary_search(it).is_ok()));
+        if self.is_first_dialect() { self.alternatives(&scope) } else { self.with_patterns(&scope) }
     }
 
     /// Parses the name of a field. In dialect 1, one that the schema lacks matches nothing.

@@ -1,16 +1,40 @@
 //! Parses words, phrases and tags.
 
 use super::parse::{Parsed, Parser, Scope};
-use super::scanner::unescape;
+use super::scanner::{Scanner, unescape};
 use super::{Node, Pattern, Proximity};
 use crate::document::tag_of;
 use crate::error::{Result, SearchError, invalid, limit};
 use crate::schema::{FieldNumber, Flag};
 use crate::text::{self, is_word_byte, lower_case};
+use crate::words::parse_number;
 
 /// Maximum length of a pattern that is compared with all terms, in bytes.
 const LONGEST_PATTERN: usize = 1024;
 const MAX_FUZZINESS: usize = 3;
+
+/// How the next part of a query begins. That decides to which operator it belongs.
+pub(super) enum Start {
+    /// A plain word that is no stop word.
+    Word,
+    Number,
+    /// A word with `*` or `%`, a wildcard pattern, or a parameter.
+    Pattern,
+    Other,
+}
+
+pub(super) fn start(parser: &Parser<'_>) -> Start {
+    let rest = parser.input.rest();
+    let (word, length) = literal(rest);
+    match rest {
+        [b'%' | b'$', ..] => Start::Pattern,
+        [b'w', b'\'', ..] if !parser.is_first_dialect() => Start::Pattern,
+        _ if rest.get(length) == Some(&b'*') => Start::Pattern,
+        [b'-' | b'0'..=b'9', ..] if parse_number(&rest[..length]).is_some() => Start::Number,
+        _ if length == 0 || is_stop_word(parser, &lower_case(word)) => Start::Other,
+        _ => Start::Word,
+    }
+}
 
 /// Whether a phrase in single quotes begins. Otherwise the quote is an apostrophe.
 pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
@@ -62,7 +86,7 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
     match pattern(left, word, right)? {
         Pattern::Exact(word) if is_stop_word(parser, &word) => Ok(None),
         Pattern::Exact(word) if !parser.options.is_verbatim => {
-            term(Pattern::Stemmed { stem: language.stem(&word), word })
+            Ok(Some(stemmed(parser, scope, word)))
         }
         pattern => term(pattern),
     }
@@ -77,19 +101,34 @@ fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
     if !parser.is_first_dialect() && parser.input.take_here("$") {
         return Ok(unescape(parser.input.parameter()?));
     }
-    let mut word = Vec::new();
-    if let [b'-', b'0'..=b'9', ..] = parser.input.rest() {
-        word.push(b'-');
-        parser.input.at += 1;
-    }
-    word.extend(parser.input.word());
-    let is_integer = !word.is_empty() && word.iter().all(|it| it.is_ascii_digit() || *it == b'-');
-    if is_integer && let [b'.', b'0'..=b'9', ..] = parser.input.rest() {
-        parser.input.at += 1;
-        word.push(b'.');
-        word.extend(parser.input.word());
-    }
+    let (word, length) = literal(parser.input.rest());
+    parser.input.at += length;
     Ok(word)
+}
+
+/// The word or the number at the start of a text, and its length there.
+fn literal(text: &[u8]) -> (Vec<u8>, usize) {
+    let sign = usize::from(matches!(text, [b'-', b'0'..=b'9', ..]));
+    let end_from = |at: usize| at + text::escaped(&text[at..], is_word_byte).1;
+    let mut end = end_from(sign);
+    let is_integer =
+        end > 0 && text[..end].iter().all(|it| matches!(it, b'0'..=b'9' | b'-' | b'\\'));
+    if is_integer && let [b'.', b'0'..=b'9', ..] = text[end..] {
+        end = end_from(end + 1);
+    }
+    (unescape(&text[..end]), end)
+}
+
+/// If one of the fields has stems, the stem of the word is found in the others too.
+fn stemmed(parser: &Parser<'_>, scope: &Scope, word: Vec<u8>) -> Node {
+    let stem = parser.options.language.stem(&word);
+    let lacks_stems = |field: &FieldNumber| parser.schema.fields[*field].has(Flag::NoStem);
+    let plain: Scope = scope.iter().copied().filter(lacks_stems).collect();
+    if stem == word || plain.is_empty() || plain.len() == scope.len() {
+        return Node::Term(scope.clone(), Pattern::Stemmed { word, stem });
+    }
+    let in_plain = Node::Term(plain, Pattern::Exact(stem.clone()));
+    Node::Or(vec![Node::Term(scope.clone(), Pattern::Stemmed { word, stem }), in_plain])
 }
 
 fn is_stop_word(parser: &Parser<'_>, word: &[u8]) -> bool {
@@ -158,7 +197,7 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Pattern> {
             unescape(input.parameter()?)
         }
         _ => {
-            let tag = input.escaped(|byte| !b"|{}*".contains(&byte));
+            let tag = unquoted_tag(input);
             if tag.is_empty() {
                 return Err(input.error());
             }
@@ -173,6 +212,18 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Pattern> {
     // The tags of documents are trimmed too.
     let is_whole = (left, right) == (End::Closed, End::Closed);
     pattern(left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
+}
+
+/// Any white space without a backslash stands for one space.
+fn unquoted_tag(input: &mut Scanner<'_>) -> Vec<u8> {
+    let mut tag = Vec::new();
+    loop {
+        tag.extend(input.escaped(|byte| !b"|{}*".contains(&byte) && !byte.is_ascii_whitespace()));
+        if input.pass_while(|byte| byte.is_ascii_whitespace()).is_empty() {
+            return tag;
+        }
+        tag.push(b' ');
+    }
 }
 
 /// Whether an end of a term has `*`.
