@@ -26,6 +26,8 @@ const SHORT_DOCUMENT: usize = 8 << 10;
 /// The steps that the paths in a document may take: so many, and some more for each byte.
 const FREE_STEPS: usize = 1_000_000;
 const STEPS_OF_BYTE: usize = 16;
+/// A float has each integer below this.
+const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 
 /// Why a document does not fit its schema.
 type Extracted<T> = Result<T, String>;
@@ -162,18 +164,13 @@ impl<'m> Opened<'m> {
             return Some(Value::Text(value.to_vec()));
         }
         let matches = self.matches(selector).ok()?;
-        let text = match (*matches.first()?, form) {
-            (_, JsonForm::All) => self.list(&matches)?,
-            (Json::Null, _) => return Some(Value::Null),
-            (Json::Bool(yes), _) => u8::from(*yes).to_string(),
-            (Json::String(text), _) => text.clone(),
-            (number @ Json::Number(_), _) => {
-                let text = aryavarth_json::to_text(number);
-                text.strip_suffix(".0").unwrap_or(&text).to_owned()
-            }
-            (other, _) => aryavarth_json::to_text(other),
-        };
-        Some(Value::Text(text.into_bytes()))
+        let first = *matches.first()?;
+        let is_bare = selector.is_sortable && matches.len() == 1 && !first.is_array();
+        if form == JsonForm::First || is_bare {
+            return Some(value_of(first));
+        }
+        let item = first.as_array().and_then(|items| items.first()).unwrap_or(first);
+        Some(Value::Json((value_of(item).operand().clone(), self.list(&matches)?.into()).into()))
     }
 
     /// The texts, tags, numbers or places of a field. `None` if the document lacks the field.
@@ -231,6 +228,21 @@ impl<'m> Opened<'m> {
 
     fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
         Some(self.value(selector?, JsonForm::First)?.text()?.into_owned())
+    }
+}
+
+/// A number is shown with all its digits. An integer that a float would round stays a text.
+fn value_of(json: &Json) -> Value {
+    let text = match json {
+        Json::Null => return Value::Null,
+        Json::Bool(yes) => return Value::Number(u8::from(*yes).into()),
+        Json::String(text) => return Value::Text(text.clone().into()),
+        other => aryavarth_json::to_text(other),
+    };
+    let text = Vec::from(text.strip_suffix(".0").unwrap_or(&text));
+    match json.as_f64().filter(|number| json.is_f64() || number.abs() < EXACT_INTEGERS) {
+        Some(number) => Value::Json((Value::Number(number), text).into()),
+        None => Value::Text(text),
     }
 }
 
@@ -324,7 +336,9 @@ fn extract(
     let Some(scalars) = opened.scalars(field, length)? else { return Ok((Values::Missing, None)) };
     let is_sorted_by_text = field.has(Flag::Sortable) && !matches!(field.kind, FieldKind::Numeric);
     let sort_key = scalars.first().filter(|_| is_sorted_by_text).cloned().map(|text| {
-        let keeps_case = field.has(Flag::Unnormalized) || field.has(Flag::CaseSensitive);
+        let keeps_case = schema.source == Source::Json
+            || field.has(Flag::Unnormalized)
+            || field.has(Flag::CaseSensitive);
         if keeps_case { text } else { lower_case(text) }
     });
     let texts = scalars.iter().map(Vec::as_slice);

@@ -18,7 +18,7 @@ pub fn write_search(listing: &Listing, found: &Found, reply: &mut Reply<'_>) {
             write_value(&row.payload, named(reply, "payload"));
         }
         if shows_sort_keys {
-            let key = match &row.rank.sort_key {
+            let key = match row.rank.sort_key.operand() {
                 Value::Number(number) => Some(format!("#{number}").into_bytes()),
                 other => other.text().map(|text| [b"$", &*text].concat()),
             };
@@ -96,6 +96,7 @@ fn write_value(value: &Value, reply: &mut Reply<'_>) {
         Value::Null => reply.null(),
         Value::Number(number) => reply.bulk(number_text(*number).as_bytes()),
         Value::Text(text) => reply.bulk(text),
+        Value::Json(json) => reply.bulk(&json.1),
         Value::List(items) => {
             reply.array(items.len());
             items.iter().for_each(|item| write_value(item, reply));

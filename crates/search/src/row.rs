@@ -20,6 +20,8 @@ pub enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
+    /// A value of a JSON document: the scalar with which a request computes, and the text that clients get.
+    Json(Box<(Value, Vec<u8>)>),
 }
 
 /// A document that was found, or the result of an aggregation.
@@ -62,16 +64,22 @@ impl Direction {
 
     /// Missing values are last in both directions.
     pub fn compare(self, one: &Value, other: &Value) -> Ordering {
-        let is_missing = |value: &Value| matches!(value, Value::Null);
+        let is_missing = |value: &Value| matches!(value.operand(), Value::Null);
         is_missing(one).cmp(&is_missing(other)).then_with(|| self.apply(one.compare(other)))
     }
 }
 
 impl Value {
+    /// The value for comparisons and arithmetic.
+    pub fn operand(&self) -> &Value {
+        if let Value::Json(json) = self { &json.0 } else { self }
+    }
+
     pub fn number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_number(text),
+            Value::Json(json) => json.0.number(),
             Value::Null | Value::List(_) => None,
         }
     }
@@ -80,6 +88,7 @@ impl Value {
         match self {
             Value::Number(number) => Some(number_text(*number).into_bytes().into()),
             Value::Text(text) => Some(text.into()),
+            Value::Json(json) => json.0.text(),
             Value::Null | Value::List(_) => None,
         }
     }
@@ -90,6 +99,7 @@ impl Value {
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             Value::List(items) => !items.is_empty(),
+            Value::Json(json) => json.0.is_true(),
         }
     }
 
@@ -99,16 +109,16 @@ impl Value {
             Value::Null => 0,
             Value::Number(_) => 1,
             Value::Text(_) => 2,
-            Value::List(_) => 3,
+            Value::List(_) | Value::Json(_) => 3,
         };
-        match (self, other) {
+        match (self.operand(), other.operand()) {
             (Value::Number(one), Value::Number(other)) => (one + 0.0).total_cmp(&(other + 0.0)),
             (Value::Text(one), Value::Text(other)) => one.cmp(other),
             (Value::List(one), Value::List(other)) => {
                 let mut pairs = one.iter().zip(other).map(|(one, other)| one.compare(other));
                 pairs.find(|it| it.is_ne()).unwrap_or(one.len().cmp(&other.len()))
             }
-            _ => kind(self).cmp(&kind(other)),
+            (one, other) => kind(one).cmp(&kind(other)),
         }
     }
 
@@ -118,6 +128,7 @@ impl Value {
                 Value::Null | Value::Number(_) => 0,
                 Value::Text(text) => text.len(),
                 Value::List(items) => items.iter().map(Value::memory).sum(),
+                Value::Json(json) => json.0.memory() + json.1.len(),
             }
     }
 
@@ -126,6 +137,12 @@ impl Value {
             Value::Null => reply.null(),
             Value::Number(number) => reply.integer(number.to_bits() as i64),
             Value::Text(text) => reply.bulk(text),
+            Value::Json(json) => {
+                reply.array(3);
+                reply.simple("json");
+                json.0.encode(reply);
+                reply.bulk(&json.1);
+            }
             Value::List(items) => {
                 reply.array(items.len());
                 items.iter().for_each(|item| item.encode(reply));
@@ -137,9 +154,12 @@ impl Value {
         match value {
             aryavarth_resp::Value::Integer(bits) => Value::Number(f64::from_bits(bits as u64)),
             aryavarth_resp::Value::Bulk(text) => Value::Text(text),
-            aryavarth_resp::Value::Array(items) => {
-                Value::List(items.into_iter().map(Value::decode).collect())
-            }
+            aryavarth_resp::Value::Array(items) => match &items[..] {
+                [aryavarth_resp::Value::Simple(_), scalar, aryavarth_resp::Value::Bulk(text)] => {
+                    Value::Json((Value::decode(scalar.clone()), text.clone()).into())
+                }
+                _ => Value::List(items.into_iter().map(Value::decode).collect()),
+            },
             _ => Value::Null,
         }
     }

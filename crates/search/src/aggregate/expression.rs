@@ -14,9 +14,10 @@ const MAX_DEPTH: usize = 32;
 /// Maximum memory of the properties that one evaluation reads, in bytes. The filter of an index has no timeout.
 const MAX_INPUT: usize = 64 << 20;
 
-/// The binary operators, from the weakest to the strongest. A sign comes before its prefixes.
-const LEVELS: [&[&str]; 6] =
-    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
+/// The binary operators below `^`, from the weakest to the strongest. A sign comes before its prefixes.
+const LEVELS: [&[&str]; 5] =
+    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
+const COMPARISONS: usize = 2;
 
 #[derive(Debug)]
 pub enum Expression {
@@ -93,7 +94,7 @@ impl Expression {
                     left = Cow::Owned(match *sign {
                         "||" => truth(left.is_true() || right.value(row, memory)?.is_true()),
                         "&&" => truth(left.is_true() && right.value(row, memory)?.is_true()),
-                        _ => apply(sign, &left, &*right.value(row, memory)?)?,
+                        _ => apply(sign, left.operand(), right.value(row, memory)?.operand())?,
                     });
                 }
                 return Ok(left);
@@ -109,7 +110,7 @@ pub(super) fn truth(yes: bool) -> Value {
 
 fn apply(sign: &str, left: &Value, right: &Value) -> Result<Value> {
     let is_null = |value: &Value| matches!(value, Value::Null);
-    if LEVELS[2].contains(&sign) {
+    if LEVELS[COMPARISONS].contains(&sign) {
         let has_number = matches!(left, Value::Number(_)) || matches!(right, Value::Number(_));
         let ordering = match left.number().zip(right.number()).filter(|_| has_number) {
             Some((left, right)) => left.partial_cmp(&right),
@@ -170,7 +171,7 @@ impl<'t> Parser<'t> {
     }
 
     fn level(&mut self, level: usize) -> Result<Expression> {
-        let Some(signs) = LEVELS.get(level) else { return self.operand() };
+        let Some(signs) = LEVELS.get(level) else { return self.power() };
         let (first, mut others) = (self.level(level + 1)?, Vec::new());
         while let Some(sign) = signs.iter().find(|sign| self.take(sign)) {
             others.push((*sign, self.level(level + 1)?));
@@ -178,11 +179,23 @@ impl<'t> Parser<'t> {
         Ok(if others.is_empty() { first } else { Expression::Chain(first.into(), others) })
     }
 
+    /// Powers group from the right.
+    fn power(&mut self) -> Result<Expression> {
+        let base = self.operand()?;
+        if !self.take("^") {
+            return Ok(base);
+        }
+        self.depth += 1;
+        let exponent = self.power()?;
+        self.depth -= 1;
+        Ok(Expression::Chain(base.into(), vec![("^", exponent)]))
+    }
+
     fn operand(&mut self) -> Result<Expression> {
         self.depth += 1;
         limit(self.depth, MAX_DEPTH, "nested parts of an expression")?;
         let expression = if self.take("!") {
-            Expression::Not(self.operand()?.into())
+            Expression::Not(self.level(COMPARISONS)?.into())
         } else if self.take("-") {
             let zero = Expression::Constant(Value::Number(0.0));
             Expression::Chain(zero.into(), vec![("-", self.operand()?)])

@@ -26,7 +26,7 @@ pub struct Function(Body);
 
 /// The name, the number of arguments, and the body.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
-    ("exists", 1..=1, |it| Some(truth(*it[0] != Value::Null))),
+    ("exists", 1..=1, |it| Some(truth(*it[0].operand() != Value::Null))),
     ("case", 3..=3, |it| Some(it[if it[0].is_true() { 1 } else { 2 }].clone().into_owned())),
     ("abs", 1..=1, |it| math(it, f64::abs)),
     ("ceil", 1..=1, |it| math(it, f64::ceil)),
@@ -146,7 +146,7 @@ fn split(arguments: Arguments<'_>) -> Option<Value> {
 /// In meters, rounded to centimeters. A place is a text, or two numbers.
 fn geo_distance(arguments: Arguments<'_>) -> Option<Value> {
     let mut values = arguments.iter();
-    let mut place = || match &**values.next()? {
+    let mut place = || match values.next()?.operand() {
         Value::Number(longitude) => Point::new(*longitude, values.next()?.number()?),
         other => point(&other.text()?).ok(),
     };

@@ -1,6 +1,7 @@
 //! Parses `FT.AGGREGATE`.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use aryavarth_resp::Args;
@@ -68,7 +69,10 @@ impl Request {
         }
         for name in undefined(&steps, &outputs)? {
             memory.spend(PARSING_COST)?;
-            match sort_key(schema, name).or_else(|| origin(schema, name, json_form)) {
+            match sort_key(schema, name)
+                .filter(|_| !shows_all_fields)
+                .or_else(|| origin(schema, name, json_form))
+            {
                 Some(origin) if name == b"__key" || schema.find(name).is_some() => {
                     outputs.push((name.to_vec(), origin));
                 }
@@ -163,19 +167,43 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
                 limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;
             }
             let most = if words.take("MAX") { words.number("MAX")? } else { 0 };
-            Step::Sort(keys, if most == 0 { usize::MAX } else { most })
+            // Redis refuses a second sort. Here, it gets the rows that the first one has left.
+            let mut since_group =
+                steps.iter().rev().take_while(|it| !matches!(it, Step::Group(..)));
+            let is_first = !since_group.any(|step| matches!(step, Step::Sort(..)));
+            let mut window = is_first.then(|| take_window(steps)).flatten();
+            if let Some(window) = window.as_mut().filter(|_| most > 0) {
+                window.end = window.start.saturating_add(most);
+            }
+            steps.push(Step::Sort(keys, if most == 0 { usize::MAX } else { most }));
+            let Some(window) = window else { return Ok(()) };
+            limit_step(steps, window)
         }
         _ => {
-            let window = window(words)?;
-            // As in Redis, it replaces `MAX`.
-            if let Some(Step::Sort(_, most)) = steps.last_mut() {
-                *most = window.end;
-            }
-            Step::Limit(window)
+            take_window(steps);
+            limit_step(steps, window(words)?)
         }
     };
     steps.push(step);
     Ok(())
+}
+
+/// Removes a `LIMIT` that only `APPLY` has followed. As in Redis, a later `SORTBY` comes before it, and a
+/// later `LIMIT` replaces it.
+fn take_window(steps: &mut Vec<Step>) -> Option<Range<usize>> {
+    let place = steps.iter().rposition(|step| !matches!(step, Step::Apply(..)))?;
+    let Step::Limit(window) = &steps[place] else { return None };
+    let window = window.clone();
+    steps.remove(place);
+    Some(window)
+}
+
+/// As in Redis, `LIMIT` replaces the `MAX` of the sort before it.
+fn limit_step(steps: &mut [Step], window: Range<usize>) -> Step {
+    if let Some(Step::Sort(_, most)) = steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..))) {
+        *most = window.end;
+    }
+    Step::Limit(window)
 }
 
 fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor> {

@@ -59,7 +59,11 @@ fn parse(source: Source, identifier: &[u8], words: &mut Words<'_>) -> Result<Fie
         flags.insert(Unnormalized);
     }
     Ok(Field {
-        selector: Selector::new(source, identifier)?.into(),
+        selector: Selector {
+            is_sortable: flags.contains(&Sortable),
+            ..Selector::new(source, identifier)?
+        }
+        .into(),
         name: name.to_vec(),
         kind,
         flags,

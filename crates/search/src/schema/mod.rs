@@ -50,6 +50,8 @@ pub struct Selector {
     pub text: Vec<u8>,
     /// `None` in an index of hashes.
     pub path: Option<Path>,
+    /// Whether it is that of a `SORTABLE` field. In each dialect, a single scalar is then returned without an array.
+    pub is_sortable: bool,
 }
 
 #[derive(Debug)]
@@ -137,7 +139,7 @@ impl Selector {
             let text = str::from_utf8(text).map_err(|_| invalid("Invalid JSONPath: not UTF-8"))?;
             Path::parse(text).map_err(|error| invalid(format!("Invalid JSONPath: {error}")))
         });
-        Ok(Selector { text: text.to_vec(), path: path.transpose()? })
+        Ok(Selector { text: text.to_vec(), path: path.transpose()?, is_sortable: false })
     }
 }
 
