@@ -64,8 +64,16 @@ impl Direction {
 
     /// Missing values are last in both directions.
     pub fn compare(self, one: &Value, other: &Value) -> Ordering {
-        let is_missing = |value: &Value| matches!(value.operand(), Value::Null);
-        is_missing(one).cmp(&is_missing(other)).then_with(|| self.apply(one.compare(other)))
+        let is_present = |value: &&Value| !matches!(value.operand(), Value::Null);
+        self.compare_present(Some(one).filter(is_present), Some(other).filter(is_present))
+    }
+
+    /// Only `None` is missing. Null, as in the key of a group, is the least value.
+    pub fn compare_present(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
+        match one.zip(other) {
+            Some((one, other)) => self.apply(one.compare(other)),
+            None => one.is_none().cmp(&other.is_none()),
+        }
     }
 }
 
@@ -197,9 +205,12 @@ impl Row {
         memory.spend(units).map(|()| value)
     }
 
-    pub fn get(&self, name: &[u8]) -> &Value {
-        let found = self.fields.iter().find(|(known, _)| known == name);
-        found.map_or(&Value::Null, |(_, value)| value)
+    pub(crate) fn get(&self, name: &[u8]) -> &Value {
+        self.find(name).unwrap_or(&Value::Null)
+    }
+
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&Value> {
+        self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
     pub fn set(&mut self, name: &[u8], value: Value) {

@@ -189,7 +189,7 @@ impl State {
         let weight = keys.len().max(1) * weight(self.rows.iter().map(Row::memory));
         sort(&mut self.rows, weight, host, &|one, other| {
             let mut by_key =
-                keys.iter().map(|(name, it)| it.compare(one.get(name), other.get(name)));
+                keys.iter().map(|(name, it)| it.compare_present(one.find(name), other.find(name)));
             by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
         })?;
         self.rows.truncate(most);

@@ -113,6 +113,7 @@ impl Reducer {
         let value = self.input.as_ref().map_or(Ok(&Value::Null), |name| row.read(name, memory))?;
         match (&self.function, value.number()) {
             (Function::Count, _) => {}
+            (Function::FirstValue(Some(_)), _) if *value == Value::Null => {}
             (Function::FirstValue(by), _) => {
                 let key =
                     by.as_ref().map_or(Ok(&Value::Null), |(name, _)| row.read(name, memory))?;
