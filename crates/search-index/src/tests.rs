@@ -19,7 +19,7 @@ const TAGS: [&str; 5] = ["red", "Red", "reed", "blue", "light blue"];
 const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM|g TAG INDEXMISSING|n NUMERIC|p GEO|\
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|\
     w VECTOR HNSW 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC COSINE";
-const DEFAULTS: Defaults = Defaults { dialect: 2, timeout: 0 };
+const DEFAULTS: Defaults = Defaults::UNLIMITED;
 
 #[derive(Default)]
 struct Keys(BTreeMap<Vec<u8>, Content>);
@@ -310,7 +310,7 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
         let (query, applied) =
             if round % 4 == 0 { (&b"*"[..], &*text) } else { (&*text, &b"1"[..]) };
         let words = OwnedRequest::of([query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied]);
-        let defaults = Defaults { dialect: random.u32(1..3), timeout: 0 };
+        let defaults = Defaults { dialect: random.u32(1..3), ..DEFAULTS };
         if let Ok(request) = Request::aggregate(index.schema(), words.args(), defaults, &keys) {
             let _ = index.search(&request, Part::Whole, &keys);
         }

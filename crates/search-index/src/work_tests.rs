@@ -59,7 +59,7 @@ fn work(schema: &str, (content, keys): (&Content, u16), line: &str) -> (usize, u
     host.spent.take();
     let (command, line) = line.split_once(' ').unwrap();
     let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
-    let defaults = Defaults { dialect: 2, timeout: 0 };
+    let defaults = Defaults::UNLIMITED;
     let request = parse(&schema, words(line).args(), defaults, &host).unwrap();
     index.search(&request, Part::Whole, &host).unwrap();
     host.spent.get()

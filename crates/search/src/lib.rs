@@ -26,8 +26,8 @@ pub use self::budget::{CHECK_INTERVAL, Host, Memory, Wanted};
 pub use self::definition::Definition;
 pub use self::document::{Content, Stored};
 pub use self::error::{Result, SearchError};
-pub use self::reply::{write_field_list, write_rows, write_search};
-pub use self::request::{Cursor, Defaults, Kind, Listing, Part, Request};
+pub use self::reply::{write_field_list, write_rows, write_search, write_timed_out};
+pub use self::request::{Cursor, Defaults, Expansion, Kind, Listing, Part, Request};
 pub use self::row::{Found, Rank, Row, Value};
 pub use self::schema::{Schema, Source, separator_before};
 

@@ -2,14 +2,15 @@
 
 use aryavarth_resp::{Protocol, Reply};
 
-use crate::request::Listing;
+use crate::error::SearchError;
+use crate::request::{Listing, Request};
 use crate::row::{Found, Row, Value, number_text};
 
 pub fn write_search(listing: &Listing, found: &Found, reply: &mut Reply<'_>) {
     let Listing { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } = *listing;
     let shown = [shows_content, shows_scores, shows_payloads, shows_sort_keys];
     let parts = 1 + shown.into_iter().filter(|is_shown| *is_shown).count();
-    write_results(found.total, &found.rows, parts, reply, |row, reply| {
+    write_results(found.total, &found.rows, None, parts, reply, |row, reply| {
         named(reply, "id").bulk(&row.key);
         if shows_scores {
             named(reply, "score").double(row.rank.score);
@@ -32,13 +33,25 @@ pub fn write_search(listing: &Listing, found: &Found, reply: &mut Reply<'_>) {
 
 /// Writes rows of an aggregation.
 pub fn write_rows(total: u64, rows: &[Row], reply: &mut Reply<'_>) {
-    write_results(total, rows, 1, reply, write_content);
+    write_results(total, rows, None, 1, reply, write_content);
+}
+
+/// Writes a reply without results. Only RESP3 has room for its warning.
+pub fn write_timed_out(request: &Request, reply: &mut Reply<'_>) {
+    if request.cursor().is_some() {
+        reply.array(2);
+    }
+    write_results(0, &[], Some(SearchError::Timeout), 1, reply, write_content);
+    if request.cursor().is_some() {
+        reply.integer(0);
+    }
 }
 
 /// `write` adds so many `parts` for each row.
 fn write_results(
     total: u64,
     rows: &[Row],
+    warning: Option<SearchError>,
     parts: usize,
     reply: &mut Reply<'_>,
     write: impl Fn(&Row, &mut Reply<'_>),
@@ -58,7 +71,10 @@ fn write_results(
         write(row, reply);
         named(reply, "values").array(0);
     }
-    named(reply, "warning").array(0);
+    named(reply, "warning").array(warning.iter().len());
+    if let Some(warning) = warning {
+        reply.simple(&warning.to_string());
+    }
 }
 
 /// Writes the name of the next value, which only RESP3 has.

@@ -205,11 +205,11 @@ impl Row {
         memory.spend(units).map(|()| value)
     }
 
-    pub(crate) fn get(&self, name: &[u8]) -> &Value {
+    pub fn get(&self, name: &[u8]) -> &Value {
         self.find(name).unwrap_or(&Value::Null)
     }
 
-    pub(crate) fn find(&self, name: &[u8]) -> Option<&Value> {
+    pub fn find(&self, name: &[u8]) -> Option<&Value> {
         self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 

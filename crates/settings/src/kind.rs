@@ -163,7 +163,7 @@ macro_rules! whole_numbers {
     )+};
 }
 
-whole_numbers!(u8, u16, u32, usize, i32);
+whole_numbers!(u8, u16, u32, usize, i32, i64);
 
 impl Kind for String {
     const SHAPE: &'static str = "text, or empty";

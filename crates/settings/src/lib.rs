@@ -49,7 +49,9 @@ pub use kind::is_url;
 pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};
-pub use redis::{NO_SENTINEL, RedisArguments, RedisCall, RedisOptions};
+pub use redis::{
+    NO_SENTINEL, RedisArguments, RedisCall, RedisOptions, SEARCH_NAMES, search_setting,
+};
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
 pub use shared::{Assignments, shared_name};
@@ -57,8 +59,8 @@ pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates,
     ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents,
-    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OutputLimit,
-    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing,
-    SavePoints, Seconds, Secret, Share, ShutdownFlag, ShutdownFlags, Source, Span, Switch,
+    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout,
+    OutputLimit, OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads,
+    Routing, SavePoints, Seconds, Secret, Share, ShutdownFlag, ShutdownFlags, Source, Span, Switch,
     TlsVersion, UserLine,
 };

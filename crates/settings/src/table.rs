@@ -17,9 +17,9 @@ use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, Compression,
     ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents,
-    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OutputLimits,
-    Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing, SavePoints,
-    Seconds, Secret, Share, ShutdownFlags, Source, Span, Switch, TlsVersion, UserLine,
+    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout,
+    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing,
+    SavePoints, Seconds, Secret, Share, ShutdownFlags, Source, Span, Switch, TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -122,6 +122,20 @@ settings! {
         "search-indexing" search_indexing: Switch = Switch::Yes, Restart;
         /// Syntax of a search without `DIALECT`
         "search-default-dialect" search_default_dialect: u32 = 1, [1, 4] "", Live;
+        /// Reply to a search after its timeout: fail (an error), return (no results, with a warning in RESP3)
+        "search-on-timeout" search_on_timeout: OnTimeout = OnTimeout::Fail, Live;
+        /// Minimum length of a word or tag with `*` in a query; a shorter one matches nothing
+        "search-min-prefix" search_min_prefix: usize = 2, [1, i64::MAX] "bytes", Live;
+        /// Maximum number of words or tags that a pattern matches in each field; further ones are left out
+        "search-max-prefix-expansions" search_max_prefix_expansions: usize =
+            MAX_INT as usize, [1, i64::MAX] "", Live;
+        /// Maximum number of results that `LIMIT` can reach in `FT.SEARCH`; -1 for no limit
+        "search-max-search-results" search_max_search_results: i64 = 1_000_000, [-1, i64::MAX] "", Live;
+        /// Maximum number of rows that `FT.AGGREGATE` returns; -1 for no limit
+        "search-max-aggregate-results" search_max_aggregate_results: i64 = -1, [-1, i64::MAX] "", Live;
+        /// Maximum duration for which the cursor of an aggregation may be idle
+        "search-cursor-max-idle" search_cursor_max_idle: Milliseconds =
+            Milliseconds(300_000), [1, i64::MAX] "milliseconds", Live;
     }
     Store {
         /// Directory of the store

@@ -91,6 +91,8 @@ pub struct Nearest {
 #[derive(Debug, Default)]
 pub(crate) struct QueryOptions<'a> {
     pub dialect: u32,
+    /// A prefix, suffix or infix with fewer bytes matches nothing.
+    pub min_prefix: usize,
     pub parameters: HashMap<&'a [u8], &'a [u8]>,
     pub language: Language,
     pub is_verbatim: bool,

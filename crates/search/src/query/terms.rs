@@ -59,7 +59,8 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
         parser.input.at += 1;
         let text = parser.input.until_quote(quote)?;
         if !text.is_empty() && parser.input.take_here("*") {
-            return term(Pattern::Prefix(lower_case(unescape(text))));
+            let prefix = pattern(parser, End::Closed, lower_case(unescape(text)), End::Open)?;
+            return prefix.map_or(Ok(Some(Node::NOTHING)), term);
         }
         return phrase(parser, scope, text);
     }
@@ -83,7 +84,8 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
     if language.splits(&word) && is_bounded(left, word.first()) && is_bounded(right, word.last()) {
         return if is_stop_word(parser, &word) { Ok(None) } else { phrase(parser, scope, &word) };
     }
-    match pattern(left, word, right)? {
+    let Some(pattern) = pattern(parser, left, word, right)? else { return Ok(Some(Node::NOTHING)) };
+    match pattern {
         Pattern::Exact(word) if is_stop_word(parser, &word) => Ok(None),
         Pattern::Exact(word) if !parser.options.is_verbatim => {
             Ok(Some(stemmed(parser, scope, word)))
@@ -171,19 +173,19 @@ pub(super) fn tags(
     let scope: Scope = parser.expect_kind(field, "TAG", offset)?.into_iter().collect();
     let mut nodes = Vec::new();
     loop {
-        nodes.push(Node::Term(scope.clone(), tag(parser, &scope)?));
+        nodes.extend(tag(parser, &scope)?.map(|pattern| Node::Term(scope.clone(), pattern)));
         if !parser.input.take("|") {
             return parser.input.expect("}").map(|()| Node::Or(nodes));
         }
     }
 }
 
-fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Pattern> {
+fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Option<Pattern>> {
     let field = scope.first().map(|number| &parser.schema.fields[*number]);
     let normalized = |tag| if let Some(field) = field { tag_of(field, tag) } else { tag };
     parser.input.peek();
     if let Some(pattern) = wildcard(parser)? {
-        return Ok(Pattern::Glob(normalized(pattern)));
+        return Ok(Some(Pattern::Glob(normalized(pattern))));
     }
     let left = if parser.input.take_here("*") { End::Open } else { End::Closed };
     let input = &mut parser.input;
@@ -211,7 +213,7 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Pattern> {
     }
     // The tags of documents are trimmed too.
     let is_whole = (left, right) == (End::Closed, End::Closed);
-    pattern(left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
+    pattern(parser, left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
 }
 
 /// Any white space without a backslash stands for one space.
@@ -233,15 +235,19 @@ enum End {
     Closed,
 }
 
-fn pattern(left: End, term: Vec<u8>, right: End) -> Result<Pattern> {
-    if left == End::Closed {
-        return Ok(if right == End::Open { Pattern::Prefix(term) } else { Pattern::Exact(term) });
+/// `None` if the term is too short to be expanded.
+fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<Option<Pattern>> {
+    match (left, right) {
+        (End::Closed, End::Closed) => return Ok(Some(Pattern::Exact(term))),
+        _ if term.len() < parser.options.min_prefix => return Ok(None),
+        (End::Closed, End::Open) => return Ok(Some(Pattern::Prefix(term))),
+        (End::Open, _) => {}
     }
     limit(term.len(), LONGEST_PATTERN, "bytes in a pattern")?;
     let mut glob = vec![b'*'];
     term.into_iter().for_each(|byte| glob.extend([b'\\', byte]));
     glob.extend((right == End::Open).then_some(b'*'));
-    Ok(Pattern::Glob(glob))
+    Ok(Some(Pattern::Glob(glob)))
 }
 
 /// Parses `w'pattern'` if it follows. Only `*` and `?` have a meaning in it.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{Common, check_name, distances, named, not_loaded, window};
+use super::defaults::check_window;
 use super::search::direction;
 use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, PARSING_COST, Request, Scorer};
 use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
@@ -19,8 +20,6 @@ use crate::words::Words;
 
 const MAX_STEPS: usize = 256;
 const MAX_SORT_KEYS: usize = 16;
-/// The default and the maximum of `MAXIDLE`, in milliseconds.
-const MAX_IDLE: u64 = 300_000;
 
 impl Request {
     /// Parses the arguments of `FT.AGGREGATE` from the query on.
@@ -46,7 +45,7 @@ impl Request {
                 "LOAD" if words.take("*") => shows_all_fields = true,
                 "LOAD" => loaded.extend(named(&mut words, &option)?),
                 "ADDSCORES" => adds_scores = true,
-                "WITHCURSOR" => cursor = Some(parse_cursor(&mut words)?),
+                "WITHCURSOR" => cursor = Some(parse_cursor(&mut words, defaults.cursor_max_idle)?),
                 "APPLY" | "FILTER" | "GROUPBY" | "SORTBY" | "LIMIT" => {
                     parse_step(&option, &mut words, &mut steps)?;
                 }
@@ -55,6 +54,7 @@ impl Request {
             limit(steps.len(), MAX_STEPS, "steps")?;
             limit(loaded.len(), MAX_OUTPUTS, "fields")?;
         }
+        limit_results(&mut steps, defaults.max_aggregate_results)?;
         let query = Query::parse(text, schema, &common.query, memory)?;
         let mut outputs = distances(&query)?;
         outputs.extend(adds_scores.then(|| (b"__score".to_vec(), Origin::Score)));
@@ -84,6 +84,7 @@ impl Request {
             kind: Kind::Aggregate(Aggregation { steps, cursor }),
             timeout: common.timeout,
             dialect: common.query.dialect,
+            expansion: common.expansion(),
             schema: Arc::clone(schema),
             query,
             scorer: common.scorer,
@@ -206,13 +207,23 @@ fn limit_step(steps: &mut [Step], window: Range<usize>) -> Step {
     Step::Limit(window)
 }
 
-fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor> {
-    let mut cursor = Cursor { count: 1000, max_idle: MAX_IDLE };
+fn limit_results(steps: &mut Vec<Step>, most: usize) -> Result<()> {
+    for step in &*steps {
+        if let Step::Limit(window) = step {
+            check_window(&(0..window.len()), most)?;
+        }
+    }
+    steps.extend((most < usize::MAX).then_some(Step::Limit(0..most)));
+    Ok(())
+}
+
+fn parse_cursor(words: &mut Words<'_>, max_idle: u64) -> Result<Cursor> {
+    let mut cursor = Cursor { count: 1000, max_idle };
     loop {
         if words.take("COUNT") {
             cursor.count = words.number::<std::num::NonZeroUsize>("COUNT")?.get();
         } else if words.take("MAXIDLE") {
-            cursor.max_idle = words.number::<u64>("MAXIDLE")?.clamp(1, MAX_IDLE);
+            cursor.max_idle = words.number::<u64>("MAXIDLE")?.min(max_idle).max(1);
         } else {
             return Ok(cursor);
         }

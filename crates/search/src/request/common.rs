@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Defaults, MAX_OUTPUTS, Origin, Scorer};
+use super::{Defaults, Expansion, MAX_OUTPUTS, Origin, Scorer};
 use crate::document::JsonForm;
 use crate::error::{Result, SearchError, invalid, limit, quoted};
 use crate::query::{Query, QueryOptions};
@@ -18,13 +18,15 @@ pub(super) struct Common<'a> {
     pub query: QueryOptions<'a>,
     pub scorer: Scorer,
     pub timeout: u64,
+    max_terms: usize,
 }
 
 impl<'a> Common<'a> {
     pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> Common<'a> {
         let (dialect, language) = (defaults.dialect, schema.language);
-        let query = QueryOptions { dialect, language, ..QueryOptions::default() };
-        Common { query, scorer, timeout: defaults.timeout }
+        let Expansion { min_prefix, max_terms } = defaults.expansion;
+        let query = QueryOptions { dialect, min_prefix, language, ..QueryOptions::default() };
+        Common { query, scorer, timeout: defaults.timeout, max_terms }
     }
 
     pub fn parse(&mut self, option: &str, words: &mut Words<'a>, schema: &Schema) -> Result<()> {
@@ -59,6 +61,9 @@ impl<'a> Common<'a> {
             }
             "SCORER" => self.scorer = Scorer::parse(words.value(option)?)?,
             "TIMEOUT" => self.timeout = words.number(option)?,
+            // From the node that has got the request. A client cannot loosen a setting with them.
+            "_MINPREFIX" => query.min_prefix = query.min_prefix.max(words.number(option)?),
+            "_MAXEXPANSIONS" => self.max_terms = self.max_terms.min(words.number(option)?),
             // The count is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if words.take("STRING") => {}
@@ -69,6 +74,10 @@ impl<'a> Common<'a> {
             _ => return Err(invalid(format!("Unknown argument `{option}`"))),
         }
         Ok(())
+    }
+
+    pub fn expansion(&self) -> Expansion {
+        Expansion { min_prefix: self.query.min_prefix, max_terms: self.max_terms }
     }
 
     pub fn json_form(&self) -> JsonForm {

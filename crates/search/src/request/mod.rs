@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod common;
+mod defaults;
 mod scorer;
 mod search;
 
@@ -9,6 +10,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::defaults::{Defaults, Expansion};
 pub use self::scorer::Scorer;
 use crate::aggregate::{Aggregation, Pipeline};
 use crate::budget::{Host, sort, weight};
@@ -18,7 +20,7 @@ use crate::query::{Query, Similarity};
 use crate::row::{Direction, Found, Rank, Row};
 use crate::schema::{FieldNumber, Schema, Selector};
 
-/// Maximum of `LIMIT` in a search, and of `KNN`.
+/// Maximum of `KNN`.
 pub(crate) const MAX_RESULTS: usize = 1_000_000;
 /// Maximum number of fields in the result for a document, besides those of `*`.
 const MAX_OUTPUTS: usize = 1024;
@@ -30,7 +32,8 @@ pub struct Request {
     pub kind: Kind,
     /// In milliseconds; 0 for no limit.
     pub timeout: u64,
-    pub dialect: u32,
+    dialect: u32,
+    pub expansion: Expansion,
     pub schema: Arc<Schema>,
     pub query: Query,
     pub scorer: Scorer,
@@ -47,13 +50,6 @@ pub struct Request {
 pub enum Kind {
     Search(Listing),
     Aggregate(Aggregation),
-}
-
-/// The settings that apply unless a request has its own.
-#[derive(Clone, Copy, Debug)]
-pub struct Defaults {
-    pub dialect: u32,
-    pub timeout: u64,
 }
 
 /// Which documents of an index a request covers.
@@ -127,6 +123,16 @@ fn by_distance(one: &Rank, other: &Rank) -> Ordering {
 }
 
 impl Request {
+    /// Options that give the request the same meaning on a node with other settings.
+    pub fn settings(&self) -> [(&'static str, u64); 4] {
+        [
+            ("DIALECT", self.dialect.into()),
+            ("TIMEOUT", self.timeout),
+            ("_MINPREFIX", self.expansion.min_prefix as u64),
+            ("_MAXEXPANSIONS", self.expansion.max_terms as u64),
+        ]
+    }
+
     pub fn cursor(&self) -> Option<Cursor> {
         if let Kind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
     }

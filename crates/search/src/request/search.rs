@@ -5,11 +5,10 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{Common, distances, named, not_loaded, window};
-use super::{
-    Defaults, Kind, Listing, MAX_OUTPUTS, MAX_RESULTS, Origin, PARSING_COST, Request, Scorer,
-};
+use super::defaults::check_window;
+use super::{Defaults, Kind, Listing, MAX_OUTPUTS, Origin, PARSING_COST, Request, Scorer};
 use crate::budget::Memory;
-use crate::error::{Result, invalid, limit};
+use crate::error::{Result, limit};
 use crate::query::{self, Node, Proximity, Query};
 use crate::row::Direction;
 use crate::schema::{FieldKind, Flag, Schema};
@@ -30,7 +29,7 @@ impl Request {
         let text = words.value("the query")?;
         let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
         let mut listing = Listing {
-            window: 0..10,
+            window: 0..defaults.max_search_results.min(10),
             sort: None,
             shows_content: true,
             shows_scores: false,
@@ -54,9 +53,8 @@ impl Request {
             }
             limit(filters.len(), MAX_OUTPUTS, "filters")?;
         }
-        if listing.window.len() > MAX_RESULTS || listing.window.start > MAX_RESULTS {
-            return Err(invalid(format!("LIMIT exceeds maximum of {MAX_RESULTS}")));
-        }
+        check_window(&listing.window, defaults.max_search_results)?;
+        listing.window.end = listing.window.end.min(defaults.max_search_results);
         let mut query = Query::parse(text, schema, &common.query, memory)?;
         if !filters.is_empty() {
             filters.push(query.filter);
@@ -94,6 +92,7 @@ impl Request {
             kind: Kind::Search(listing),
             timeout: common.timeout,
             dialect: common.query.dialect,
+            expansion: common.expansion(),
             schema: Arc::clone(schema),
             query,
             scorer: common.scorer,

@@ -52,7 +52,7 @@ pub fn search(bytes: &[u8]) -> usize {
         )
         .expect("the index has no files");
     index.end_loading();
-    let (words, defaults) = (OwnedRequest::of(lines), Defaults { dialect: 2, timeout: 0 });
+    let (words, defaults) = (OwnedRequest::of(lines), Defaults::UNLIMITED);
     let requests = [Request::search, Request::aggregate]
         .map(|parse| parse(&schema, words.args(), defaults, &host));
     let found = requests.iter().flatten().flat_map(|it| index.search(it, Part::Whole, &host));

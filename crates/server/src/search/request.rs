@@ -17,7 +17,7 @@ use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_indexer::{Call, Definition, Running, command_error};
 use aryavarth_resp::{Args, Command, OwnedRequest, Reply, Value, cmd};
-use aryavarth_search::{Defaults, Found, Host, Part, Request};
+use aryavarth_search::{Defaults, Expansion, Found, Host, Part, Request};
 use aryavarth_topology::Database;
 use aryavarth_values::catalog;
 
@@ -65,11 +65,19 @@ pub(crate) fn ask(
     })
 }
 
-fn defaults(server: &Server) -> Defaults {
+pub(crate) fn defaults(server: &Server) -> Defaults {
     let config = server.config.current();
+    let most = |results: i64| usize::try_from(results).unwrap_or(usize::MAX);
     Defaults {
         dialect: config.search_default_dialect,
         timeout: config.search_timeout.0.unsigned_abs(),
+        expansion: Expansion {
+            min_prefix: config.search_min_prefix,
+            max_terms: config.search_max_prefix_expansions,
+        },
+        max_search_results: most(config.search_max_search_results),
+        max_aggregate_results: most(config.search_max_aggregate_results),
+        cursor_max_idle: config.search_cursor_max_idle.0.unsigned_abs(),
     }
 }
 
@@ -83,9 +91,9 @@ impl SearchRequest {
         &'q self,
         words: Args<'_>,
         server: &'q Server,
+        defaults: Defaults,
     ) -> Result<(Request, Running<'q>), CommandError> {
         let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
-        let defaults = defaults(server);
         // Its own timeout is known only after the parsing.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
@@ -101,9 +109,8 @@ impl SearchRequest {
         (words, request): (Args<'_>, &Request),
         running: &Running<'_>,
     ) -> Result<Found, CommandError> {
-        // Other nodes may have other defaults.
-        let options = [("DIALECT", u64::from(request.dialect)), ("TIMEOUT", request.timeout)];
-        let options = options.map(|(name, number)| [name.to_owned(), number.to_string()]);
+        let options =
+            request.settings().map(|(name, number)| [name.to_owned(), number.to_string()]);
         let options = options.as_flattened().iter().map(String::as_bytes);
         let host = &running.host();
         if server.data.is_sharded()

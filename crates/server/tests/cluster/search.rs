@@ -129,6 +129,20 @@ fn shards_answer_as_a_single_server() {
     let pages = read_cursor(&mut node);
     assert_eq!((pages.len(), pages), (3, read_cursor(&mut single)));
 
+    // The settings of the node that gets a search apply on all shards.
+    let short = "FT.SEARCH books @shelf:{s*} LIMIT 0 0";
+    expect(&mut node, &[(short, "[0]"), ("CONFIG SET search-min-prefix 1", "OK"), (short, "[90]")]);
+    assert_eq!(answer(&cluster, 0, short), "[0]");
+    expect(&mut node, &[("FT.CONFIG SET MINPREFIX 1", "OK")]);
+    eventually("the setting stays on one node", || answer(&cluster, 0, short) == "[90]");
+
+    // A value of JSON has a number and a text, and both pass between nodes.
+    expect(&mut node, &[("FT.CREATE json ON JSON SCHEMA $.n AS n NUMERIC", "OK")]);
+    write(&mut Client::new(cluster.addresses()), r#"JSON.SET one $ {"n":9}"#);
+    let doubled = "FT.AGGREGATE json * LOAD 1 n APPLY @n*2 AS a DIALECT 3";
+    (0..3).for_each(|node| assert_eq!(answer(&cluster, node, doubled), "[1 [n [9] a 18]]"));
+    expect(&mut node, &[("FT.DROPINDEX json DD", "OK")]);
+
     expect(&mut node, &[("FT.DROPINDEX books DD", "OK"), ("FT._LIST", "[]")]);
     (0..3).for_each(|node| assert_eq!(answer(&cluster, node, "KEYS *"), "[]"));
 }

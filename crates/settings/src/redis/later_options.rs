@@ -57,6 +57,20 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
+        why: "they change only the speed and the memory of the search module of Redis",
+        options: &[
+            live("search-fork-gc-clean-threshold", Whole(0, LONG), "100"),
+            live("search-fork-gc-retry-interval", Whole(1, LONG), "5"),
+            live("search-fork-gc-run-interval", Whole(1, LONG), "30"),
+            live("search-gc-scan-size", Whole(1, LONG), "100"),
+            live("search-max-doctablesize", Whole(1, LONG), "1000000"),
+            live("search-min-operation-workers", Whole(0, LONG), "4"),
+            live("search-union-iterator-heap", Whole(1, LONG), "20"),
+            live("search-vss-max-resize", Whole(0, LONG), "0"),
+            live("search-workers", Whole(0, LONG), "0"),
+        ],
+    },
+    Group {
         why: "they change only the log and the statistics of Redis or Valkey",
         options: &[
             live("cluster-compatibility-sample-ratio", Whole(0, 100), "0"),

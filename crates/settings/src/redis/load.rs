@@ -180,6 +180,9 @@ impl Loader<'_> {
                 Ok(())
             }
             ("loadmodule", [file]) if is_built_in(file) => Ok(()),
+            ("loadmodule", [file, arguments @ ..]) if module_name(file) == "redisearch" => {
+                self.search_arguments(arguments, &place)
+            }
             ("loadmodule", [file, ..]) if is_built_in(file) => {
                 Err("this module is built in, and takes no arguments: remove them".into())
             }
@@ -204,6 +207,15 @@ impl Loader<'_> {
         if let Err(Refused { what, advice }) = outcome {
             self.problems.push(Problem { place, setting: Some(name), what, advice });
         }
+    }
+
+    fn search_arguments(&mut self, arguments: &[&str], place: &Place) -> Result<(), Refused> {
+        arguments.chunks(2).try_for_each(|pair| {
+            let outcome = super::search_setting(pair[0].as_bytes())
+                .and_then(|name| self.assign(name, &pair[1..], place));
+            let outcome = outcome.unwrap_or_else(|| Err("not supported: remove it".into()));
+            outcome.map_err(|it| Refused { what: format!("{}: {}", pair[0], it.what), ..it })
+        })
     }
 
     fn include(&mut self, pattern: &str) -> Result<(), Refused> {
@@ -335,10 +347,17 @@ fn addresses(text: &str) -> Result<String, Refused> {
 /// Some settings of this server begin like the options of the modules that it has built in.
 fn is_of_module(name: &str) -> bool {
     let has_prefix = OF_MODULES.iter().any(|prefix| name.starts_with(prefix));
-    name.contains('.') || has_prefix && Setting::find(name).is_none()
+    name.contains('.') || has_prefix && Setting::find(name).is_none() && option(name).is_none()
 }
 
 fn is_built_in(module: &str) -> bool {
-    let name = Path::new(module).file_stem().unwrap_or_default().to_string_lossy();
-    BUILT_IN_MODULES.contains(&name.trim_start_matches("lib"))
+    BUILT_IN_MODULES.contains(&module_name(module))
+}
+
+fn module_name(file: &str) -> &str {
+    Path::new(file)
+        .file_stem()
+        .and_then(|name| name.to_str())
+        .unwrap_or_default()
+        .trim_start_matches("lib")
 }

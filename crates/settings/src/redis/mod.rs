@@ -17,6 +17,7 @@ mod options;
 mod restricted;
 mod rewrite;
 mod rule;
+mod search_module;
 mod synonyms;
 
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use load::{Directive, load};
 pub use options::{RedisOption, groups, option, options};
 pub use restricted::{RESTRICTED, unmet};
 pub use rewrite::rewritten;
+pub use search_module::{SEARCH_NAMES, search_setting};
 pub use synonyms::{SYNONYMS, usual_name};
 
 /// The options of Redis that were given, and have no setting of their own here. Other crates

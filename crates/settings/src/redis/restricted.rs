@@ -57,6 +57,16 @@ pub static RESTRICTED: &[Restricted] = &[
     ),
     only_default(live("lua-enable-deprecated-api", Switch, "no"), SANDBOX, REMOVE),
     only_default(live("lua-enable-insecure-api", Switch, "no"), SANDBOX, REMOVE),
+    only_default(
+        live("search-min-stem-len", Whole(2, INT), "4"),
+        "words are stemmed from four bytes on",
+        REMOVE,
+    ),
+    only_default(
+        live("search-multi-text-slop", Whole(0, INT), "100"),
+        "the texts of one field are 100 words apart",
+        REMOVE,
+    ),
     Restricted {
         option: live("locale-collate", Text, ""),
         holds: |_, locale| locale == "POSIX" || locale.split('.').next() == Some("C"),

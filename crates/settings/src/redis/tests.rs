@@ -192,6 +192,11 @@ fn built_in_modules_need_no_file() {
     for file in ["/modules/rejson.so", "librejson.so", "redisearch.so", "./redisbloom.so"] {
         assert_eq!(started(&["--loadmodule", file, "--port", "7"]).port, 7);
     }
+    let config = started(&["--loadmodule", "redisearch.so", "MINPREFIX", "1", "workers", "4"]);
+    assert_eq!((config.search_min_prefix, &*config.shown("search-workers")), (1, "4"));
+    for wrong in ["EXTLOAD", "MINPREFIX"] {
+        assert!(error(&["--loadmodule", "redisearch.so", wrong]).contains(wrong));
+    }
     assert!(error(&["--loadmodule", "redisbloom.so", "ERROR_RATE", "0.1"]).contains("built in"));
 }
 
@@ -203,7 +208,7 @@ fn what_this_server_lacks_ends_the_start() {
         (&["/missing.conf", "--sentinel"], "two ways on"),
         (&["--sentinel monitor", "main", "host", "6379", "2"], "two ways on"),
         (&["--tls-auth-clients-user", "CN"], "a certificate cannot log a client in"),
-        (&["--search-workers", "5"], "modules cannot be loaded"),
+        (&["--search-ext-load", "a.so"], "modules cannot be loaded"),
         (&["--test-memory", "5"], "--test-memory is not supported"),
         (&["--redisbloom.error", "1"], "modules cannot be loaded"),
         (&["--prot", "1"], "no setting is called `prot`; did you mean `port`?"),

@@ -14,11 +14,13 @@ const OBEYED: &str = "aof-load-truncated availability-zone hll-sparse-max-bytes 
 const CLUSTER: &str = "--cluster-enabled yes";
 
 /// Other options, an option, and a value that is refused beside them.
-const REFUSED: [(&str, &str, &str); 18] = [
+const REFUSED: [(&str, &str, &str); 20] = [
     ("", "replica-read-only", "no"),
     ("", "import-mode", "yes"),
     ("", "lua-enable-deprecated-api", "yes"),
     ("", "lua-enable-insecure-api", "yes"),
+    ("", "search-min-stem-len", "3"),
+    ("", "search-multi-text-slop", "1"),
     ("", "locale-collate", "de_DE.UTF-8"),
     ("", "stream-node-max-entries", "0"),
     ("", "stream-node-max-bytes", "8192"),

@@ -28,6 +28,6 @@ pub use shutdown_flags::{ShutdownFlag, ShutdownFlags};
 pub use source::Source;
 pub use words::{
     ChannelsOfNewUsers, ClientCertificates, Compression, ConsoleReach, DisklessLoad, EnabledFor,
-    EvictionPolicy, LogFormat, LogLevel, OnCorruption, RdbFormat, Reads, ReplicaFormat,
+    EvictionPolicy, LogFormat, LogLevel, OnCorruption, OnTimeout, RdbFormat, Reads, ReplicaFormat,
     ReplicaReads, Routing, Switch, TlsVersion,
 };

@@ -23,6 +23,14 @@ words! {
 }
 
 words! {
+    /// The reply to a search that has reached its timeout.
+    pub enum OnTimeout {
+        Fail = "fail",
+        Return = "return",
+    }
+}
+
+words! {
     pub enum TlsVersion {
         V12 = "TLSv1.2",
         V13 = "TLSv1.3",
@@ -199,6 +207,7 @@ kinds_of_words!(
     LogLevel,
     LogFormat,
     OnCorruption,
+    OnTimeout,
     RdbFormat,
     Reads,
     ReplicaFormat,

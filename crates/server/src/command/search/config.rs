@@ -2,7 +2,10 @@
 
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
+use aryavarth_settings::{SEARCH_NAMES, search_setting};
 
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::settings;
 use crate::command::Command;
 use crate::command::server::config;
 use crate::run::ServerContext;
@@ -11,20 +14,21 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("ft.config", run)
     .arity(-3)
     .flags("admin noscript no_multi")
     .categories("dangerous")
-    .docs("GET or SET: reads or changes DEFAULT_DIALECT and TIMEOUT", "8.0.0", "O(1)")
+    .docs("GET or SET: reads or changes a setting of searches", "8.0.0", "O(1)")
     .deprecated("8.0.0", "`CONFIG` with the settings `search-*`")];
-
-/// Each name, with that of its setting.
-const NAMES: [(&str, &str); 2] =
-    [("DEFAULT_DIALECT", "search-default-dialect"), ("TIMEOUT", "search-timeout")];
 
 /// `FT.CONFIG GET name|*`, `FT.CONFIG SET name value`
 fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.is(1, "SET") && args.len() == 4 {
-        let (_, setting) =
-            NAMES.iter().find(|(name, _)| args.is(2, name)).ok_or(CommandError::text(
-                "ERR the option is not supported: FT.CONFIG sets DEFAULT_DIALECT and TIMEOUT",
-            ))?;
+        let setting = search_setting(&args[2])
+            .ok_or(CommandError::text("Invalid option: FT.CONFIG GET * lists the options"))?;
+        // Clients send it to one node, but their searches to any.
+        if cx.server().data.is_sharded() {
+            let values =
+                cx.server().config.current().to_shared(&[(setting.as_bytes(), &args[3])])?;
+            let author = Author::new(cx.session, cx.spec);
+            return cx.offload_ok(reply, move |server| settings::set(server, &author, &values));
+        }
         let words = OwnedRequest::of([&args[0], &args[1], setting.as_bytes(), &args[3]]);
         return config::set(cx, words.args(), reply);
     }
@@ -32,21 +36,21 @@ fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         return Err(CommandError::Syntax);
     }
     let config = cx.server().config.current();
-    let values = [i64::from(config.search_default_dialect), config.search_timeout.0];
     let is_asked = |name| args.is(2, name) || args.is(2, "*");
-    let shown: Vec<_> = NAMES.iter().zip(values).filter(|((name, _), _)| is_asked(name)).collect();
+    let shown: Vec<_> = SEARCH_NAMES.iter().filter(|(name, _)| is_asked(name)).collect();
     let is_map = reply.protocol() == Protocol::Three;
     if is_map {
         reply.map(shown.len())
     } else {
         reply.array(shown.len())
     }
-    for ((name, _), value) in shown {
+    for (name, setting) in shown {
         if !is_map {
             reply.array(2);
         }
         reply.simple(name);
-        reply.bulk(value.to_string().as_bytes());
+        let value = config.shown(setting);
+        reply.bulk(if value == "-1" { b"unlimited" } else { value.as_bytes() });
     }
     Ok(())
 }

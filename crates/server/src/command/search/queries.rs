@@ -7,15 +7,18 @@ use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_indexer::{Definition, answer_for, command_error};
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
-use aryavarth_search::{Kind, Part, write_field_list, write_rows, write_search};
+use aryavarth_search::{
+    Defaults, Kind, Part, SearchError, write_field_list, write_rows, write_search, write_timed_out,
+};
 use aryavarth_search_index::{Counts, Info};
+use aryavarth_settings::OnTimeout;
 use aryavarth_values::catalog;
 use aryavarth_values::integer::parse_i64;
 
 use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
-use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards};
+use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards, defaults};
 use crate::server::Server;
 
 const MATCHES: &str = "O(N) for N documents that match";
@@ -63,8 +66,18 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     let owner = cx.session.login().clone();
     ask(cx, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
-        let (request, running) = search.parse(words, server)?;
-        let found = search.find(server, (words, &request), &running)?;
+        let (request, running) = search.parse(words, server, defaults(server))?;
+        let found = match search.find(server, (words, &request), &running) {
+            // The error may be that of another node, so only its text is known.
+            Err(error)
+                if server.config.current().search_on_timeout == OnTimeout::Return
+                    && error.to_string() == SearchError::Timeout.to_string() =>
+            {
+                write_timed_out(&request, reply);
+                return Ok(());
+            }
+            outcome => outcome?,
+        };
         match (&request.kind, request.cursor()) {
             (Kind::Search(listing), _) => {
                 contain("results", || write_search(listing, &found, reply))?
@@ -156,7 +169,8 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         let start =
             ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
         let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
-        let (request, running) = search.parse(words.args(), server)?;
+        let defaults = Defaults { max_search_results: usize::MAX, ..defaults(server) };
+        let (request, running) = search.parse(words.args(), server, defaults)?;
         let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
         rows.sort_by(|one, other| one.key.cmp(&other.key));
         reply.array(keys.len());
@@ -185,7 +199,8 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let (indexer, definition) = (&server.search, &search.definition);
         answer_for(&server.data, shards, |part, queues| {
             if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
-                let (request, running) = search.parse(words, server)?;
+                // The settings of the node that asks are among the words.
+                let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
                 let found = running
                     .of_shards(queues)
                     .read(indexer, definition, |it, host| it.search(&request, part, host))?;
