@@ -48,7 +48,7 @@ impl Index {
     /// # Errors
     /// Those of `host`, and of the expressions of an aggregation. If a file is corrupt.
     pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
-        let reader = Reader { index: self, host, part, max_terms: usize::MAX };
+        let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let mut among = Cow::Borrowed(self.indexed());
         if let Some(keys) = &request.keys {
             let mut named = RoaringBitmap::new();
