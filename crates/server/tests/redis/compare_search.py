@@ -1,0 +1,193 @@
+#!/usr/bin/env python3
+"""Sends random searches and aggregations to aryavarth-server and to a Redis with modules, and compares the replies.
+
+    compare_search.py --module redisearch.so --module rejson.so --first 0 --seeds 40
+
+Each seed has its own index, and changes documents between the requests. A request with different replies is shortened as
+long as they differ. Unless search_differences.py has a reason for what remains, it is printed, and the exit code is 1.
+
+Not compared: scores, the order without SORTBY, the order of fields and in lists, the texts of errors, and the number
+before the rows of an aggregation, which Redis does not define.
+"""
+
+import argparse
+import collections
+import contextlib
+import json
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from compare import ROOT, Server, quoted
+from resp import ErrorReply, value
+from search_differences import reason
+from search_requests import KEYS, PARAMETERS, Generator, counted
+
+ROUNDS = 50  # of each seed: a write, three searches and an aggregation
+
+# `pages` has the number of rows in each reply of a cursor.
+Answer = collections.namedtuple("Answer", "error total rows pages", defaults=(None, None, (), ()))
+Case = collections.namedtuple("Case", "definition request ours theirs")
+
+
+def words_of(request):
+    query = "".join(request.query)
+    # Dialect 4 of Redis stops early unless it must count.
+    words = [request.command, "i", query, *(["WITHCOUNT"] if request.dialect == 4 else [])]
+    words += ["LIMIT", 0, KEYS] if request.command == "FT.SEARCH" else []
+    parameters = [word for pair in PARAMETERS.items() if f"${pair[0]}" in query for word in pair]
+    words += sum(request.options, []) + (counted("PARAMS", parameters) if parameters else [])
+    return words + (["DIALECT", request.dialect] if request.dialect > 1 else [])
+
+
+def pairs(items):
+    return dict(zip(items[::2], items[1::2]))
+
+
+def comparable(content):
+    if isinstance(content, list):
+        return sorted(map(comparable, content), key=repr)
+    if content and content.startswith(('{"', '[{"')):
+        # JSON.DEL of Redis moves the last member into the gap.
+        return json.dumps(json.loads(content), sort_keys=True)
+    # The C library shows the sign of a NaN, which depends on the processor.
+    return content and content.replace("-nan", "nan")
+
+
+def fields_of(items):
+    return sorted(zip(items[::2], map(comparable, items[1::2])), key=repr)
+
+
+def page_of(reply, request):
+    """The total, and the parts of each row."""
+    if isinstance(reply[0], int):
+        names = [option[0] for option in request.options]
+        size = 1 if request.command == "FT.AGGREGATE" else 2 - ("NOCONTENT" in names) + ("WITHSORTKEYS" in names)
+        total, rows = reply[0], [reply[at:at + size] for at in range(1, len(reply), size)]
+    else:
+        total, rows = pairs(reply)["total_results"], pairs(reply)["results"]
+    return total, [[fields_of(part) if isinstance(part, list) else part for part in row] for row in rows]
+
+
+def ask(server, words):
+    server.connection.send(words)
+    return value(server.connection.read(), lambda text: text.decode(errors="backslashreplace"))
+
+
+def answer(server, request):
+    names = [option[0] for option in request.options]
+    try:
+        reply = ask(server, words_of(request))
+        replies = [reply if "WITHCURSOR" in names else (reply, 0)]
+        while cursor := replies[-1][1]:
+            replies.append(ask(server, ["FT.CURSOR", "READ", "i", cursor]))
+    except ErrorReply as error:
+        return Answer(error=str(error))
+    totals, pages = zip(*(page_of(page, request) for page, _ in replies))
+    rows = sum(pages, [])
+    if [name for name in names if name in ("SORTBY", "GROUPBY")][-1:] != ["SORTBY"]:
+        rows.sort(key=repr)
+    return Answer(None, totals[0] if request.command == "FT.SEARCH" else None, rows, list(map(len, pages)))
+
+
+def differs(case):
+    return case.ours != case.theirs and not (case.ours.error and case.theirs.error)
+
+
+def shorter(request):
+    """Requests that lack an option, stems, some pieces in a row, or a pair of brackets."""
+    query, options = request.query, request.options
+    for at in reversed(range(len(options))):
+        # Without its sort, LIMIT would choose any rows.
+        if options[at][0] != "VERBATIM" and not (options[at][0] == "SORTBY" and any(it[0] == "LIMIT" for it in options)):
+            yield request._replace(options=options[:at] + options[at + 1:])
+    if request.command == "FT.SEARCH" and ["VERBATIM"] not in options:
+        yield request._replace(options=[["VERBATIM"], *options])
+    if query != ["*"]:
+        yield request._replace(query=["*"])
+    for size in range(len(query) - 1, 0, -1):
+        for at in range(len(query) - size + 1):
+            before, removed, after = query[:at], query[at:at + size], query[at + size:]
+            joins_words = before and after and before[-1][-1] not in " |(-~:" and after[0][0] not in " |)"
+            if removed.count("(") == removed.count(")") and not joins_words:
+                yield request._replace(query=before + after)
+            if removed[0] == "(" and after[:1] == [")"]:
+                yield request._replace(query=before + removed[1:] + after[1:])
+
+
+def shrink(case, run):
+    def errors(case):
+        return [answer.error and answer.error[:12] for answer in (case.ours, case.theirs)]
+
+    while True:
+        candidates = (other for other in map(run, shorter(case.request)) if differs(other) and errors(other) == errors(case))
+        # An unknown difference must not turn into a known one.
+        if not (found := next((other for other in candidates if reason(case) or not reason(other)), None)):
+            return case
+        case = found
+
+
+def cases(servers, seed):
+    generator = Generator(seed)
+    definition = generator.definition()
+
+    def change(words):
+        for server in servers:
+            ask(server, words)
+
+    def run(request):
+        return Case(definition, request, *(answer(server, request) for server in servers))
+
+    for words in [["HELLO", generator.protocol], ["FLUSHALL"], definition, *(generator.write() for _ in range(2 * KEYS))]:
+        change(words)
+    for _ in range(ROUNDS):
+        change(generator.write())
+        for case in map(run, [generator.search(), generator.search(), generator.search(), generator.aggregation()]):
+            # Redis' message shows what it refuses, so shortening adds nothing to a known refusal.
+            yield shrink(case, run) if differs(case) and not (case.theirs.error and reason(case)) else case
+
+
+def report(seed, case):
+    print(f"\n--- --first {seed} --seeds 1")
+    for words in (case.definition, words_of(case.request)):
+        print("   ", *(quoted(word if isinstance(word, bytes) else str(word).encode()) for word in words))
+    for name, own, other in (("aryavarth:", case.ours, case.theirs), ("redis:    ", case.theirs, case.ours)):
+        rows = [row for row in own.rows if row not in other.rows] or own.rows
+        print("   ", name, own.error or f"total {own.total}, pages {own.pages}, {rows}"[:500], flush=True)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--server", default=ROOT / "target/debug/aryavarth-server", help="the binary to test")
+    parser.add_argument("--redis", default="redis-server")
+    parser.add_argument("--module", action="append", default=[], help="a module that Redis loads")
+    parser.add_argument("--first", type=int, default=0, metavar="SEED")
+    parser.add_argument("--seeds", type=int, default=40, metavar="COUNT")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    modules = [word for module in options.module for word in ("--loadmodule", module)]
+    programs = {"aryavarth": [options.server, "--admin-address", "", "--durability", "os"], "redis": [options.redis, "--save", "", *modules]}
+    outcomes, servers = collections.defaultdict(collections.Counter), []
+    with contextlib.ExitStack() as at_end:
+        directory = Path(at_end.enter_context(tempfile.TemporaryDirectory(prefix="compare-")))
+        for name, arguments in programs.items():
+            servers.append(Server(directory / name, *arguments))
+            at_end.callback(servers[-1].stop)
+            # On a busy machine, Redis would return a part of the results.
+            ask(servers[-1], ["FT.CONFIG", "SET", "TIMEOUT", 0])
+        for seed in range(options.first, options.first + options.seeds):
+            for case in cases(servers, seed):
+                outcome = (reason(case) or "UNKNOWN") if differs(case) else "both refuse" if case.ours.error else "equal"
+                outcomes[case.request.command][outcome] += 1
+                if outcome == "UNKNOWN":
+                    report(seed, case)
+    for command, counts in outcomes.items():
+        print(f"\n{command}")
+        for outcome, count in counts.most_common():
+            print(f"{count:7} {count / sum(counts.values()):6.1%}  {outcome}")
+    sys.exit(any(counts["UNKNOWN"] for counts in outcomes.values()))
+
+
+if __name__ == "__main__":
+    main()
