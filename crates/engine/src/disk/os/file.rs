@@ -353,10 +353,12 @@ fn file_metadata(file: &File) -> io::Result<Metadata> {
     if metadata.is_file() { Ok(metadata) } else { Err(invalid("not a file".to_owned())) }
 }
 
-/// Whether `file` ends before `end`.
-fn is_shorter(file: &File, end: u64) -> io::Result<bool> {
-    let length = rustix::fs::fstat(file)?.st_size;
-    Ok(u64::try_from(length).is_ok_and(|length| length < end))
+/// Whether `file` ends before `end`. Moves the position of the file, which no read or write uses.
+///
+/// Not `fstat`: since Linux 6.13, a write gets a new timestamp whenever the last one was queried.
+/// Each write would then change the inode, and on some file systems each sync would write it.
+fn is_shorter(mut file: &File, end: u64) -> io::Result<bool> {
+    Ok(io::Seek::seek(&mut file, io::SeekFrom::End(0))? < end)
 }
 
 /// A mapping of `length` bytes, if possible. Otherwise the file is used without one.
