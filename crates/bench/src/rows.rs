@@ -1,6 +1,6 @@
 //! The catalogue of rows: what is measured, by name.
 
-use crate::stores::Direction;
+use crate::stores::{Direction, Durability};
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub enum Work {
     Ycsb { reads: u64, threads: usize },
     /// Set keys, each synced before it is acknowledged.
     Durable { writers: usize },
+    /// Transactions that read and change two keys, of at most `keys`.
+    Transactions { durability: Durability, threads: usize, keys: u64 },
     /// Open after a kill in the middle of writing.
     Reopen,
     /// Memory a key, for keys of this length and values of eight bytes.
@@ -132,6 +134,26 @@ pub const ROWS: &[Row] = &[
     row("durable-1w", "durable set, 1 writer", Work::Durable { writers: 1 }),
     row("durable-8w", "durable set, 8 writers", Work::Durable { writers: 8 }),
     row("durable-32w", "durable set, 32 writers", Work::Durable { writers: 32 }),
+    row(
+        "transaction-1t",
+        "transaction on two keys, 1 thread, buffered",
+        Work::Transactions { durability: Durability::Os, threads: 1, keys: 100_000 },
+    ),
+    row(
+        "transaction-hot-8t",
+        "transaction on two of ten keys, 8 threads, buffered",
+        Work::Transactions { durability: Durability::Os, threads: 8, keys: 10 },
+    ),
+    row(
+        "transaction-durable-1t",
+        "transaction on two keys, 1 thread, durable",
+        Work::Transactions { durability: Durability::Always, threads: 1, keys: 100_000 },
+    ),
+    row(
+        "transaction-durable-8t",
+        "transaction on two keys, 8 threads, durable",
+        Work::Transactions { durability: Durability::Always, threads: 8, keys: 100_000 },
+    ),
     row("reopen", "open + one get after a kill in the middle of writing", Work::Reopen),
     row("memory-16", "memory a key, 16 B keys, 8 B values", Work::Memory { key_len: 16 }),
     row("memory-64", "memory a key, 64 B keys, 8 B values", Work::Memory { key_len: 64 }),
@@ -212,6 +234,7 @@ impl Row {
                 | Work::Overwrite
                 | Work::Reopen
                 | Work::Durable { .. }
+                | Work::Transactions { .. }
                 | Work::YcsbE
         )
     }

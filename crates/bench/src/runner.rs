@@ -203,6 +203,7 @@ impl Run<'_> {
 fn heading(row: &Row, settings: &Settings) -> String {
     let keys = match row.work {
         Work::Memory { .. } => settings.memory_keys,
+        Work::Transactions { keys, .. } => keys.min(settings.keys),
         _ => settings.keys,
     };
     if row.has_own_value() {

@@ -22,6 +22,7 @@ STORES = {
     "fjall": Contestant("fjall", LOGGED, CACHE),
     "surrealkv": Contestant("SurrealKV", LOGGED, CACHE),
 }
+WITH_TRANSACTIONS = {"aryavarth", "aryavarth-ordered", "redb", "fjall"}
 # The row of `aryavarth-bench`, its name for the figure, and the factor to our unit.
 FIGURES = {
     Figure("load", "load in random order, 1 thread"): ("summary", "load_per_s", 1),
@@ -34,6 +35,8 @@ FIGURES = {
     Figure("busy-set", "set, 1 thread beside these scans"): ("summary", "sets_per_s", 1),
     Figure("synced-1", "synced set, 1 thread"): ("durable-1w", "ops_per_s", 1),
     Figure("synced-32", "synced set, 32 threads"): ("durable-32w", "ops_per_s", 1),
+    Figure("transaction", "transaction on two keys, 1 thread"): ("transaction-1t", "ops_per_s", 1),
+    Figure("synced-transaction", "synced transaction on two keys, 8 threads"): ("transaction-durable-8t", "ops_per_s", 1),
     Figure("open", "open after `kill -9`", "ms"): ("summary", "open_wall_ms", 1),
     Figure("heap", "memory for a key, without the page cache", "B"): ("summary", "rss_anon_per_key", 1),
     Figure("disk", "disk space for a key", "B"): ("summary", "space_amplification", 16 + 100),
@@ -52,7 +55,7 @@ def measure(workspace):
     for figure, (row, name, factor) in FIGURES.items():
         for contestant, rows in runs:
             # The default keyspace has no scans.
-            if name in rows[row]:
+            if name in rows.get(row, ()):
                 table.add(figure, contestant, rows[row][name] * factor)
     return table
 
@@ -60,7 +63,7 @@ def measure(workspace):
 def run_once(workspace, store, keys):
     """The figures of each row."""
     directory = workspace.fresh_directory()
-    rows = ",".join({row for row, *_ in FIGURES.values()})
+    rows = ",".join({row for row, *_ in FIGURES.values() if store in WITH_TRANSACTIONS or not row.startswith("transaction")})
     options = f"--rows {rows} --stores {store} --keys {keys} --runs 1 --seconds {workspace.seconds} --limit 5 --settle 6"
     arguments = [workspace.tools.embedded, *options.split(), "--dir", directory, "--json", directory / "runs"]
     variables = {**os.environ, "LD_LIBRARY_PATH": str(workspace.tools.rocksdb_library)}

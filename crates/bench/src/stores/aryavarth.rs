@@ -4,7 +4,7 @@ use std::path::Path;
 
 use aryavarth::{Durability as Ack, Keyspace, KvStore, Options as StoreOptions};
 
-use super::{Direction, Durability, Index, Options, Store, Visitor};
+use super::{Change, Direction, Durability, Index, MISSING_KEY, Options, Store, Visitor};
 use crate::Result;
 
 struct Aryavarth {
@@ -33,6 +33,16 @@ impl Store for Aryavarth {
 
     fn get(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool> {
         Ok(self.keys.get(key)?.map(|value| see(&value)).is_some())
+    }
+
+    fn transact(&self, keys: &[Vec<u8>], change: Change<'_>) -> Result<()> {
+        self.store.transaction(|tx| {
+            for key in keys {
+                let value = tx.get(&self.keys, key)?.ok_or(MISSING_KEY)?;
+                tx.set(&self.keys, key, change(&value))?;
+            }
+            Ok(())
+        })
     }
 
     fn scan(&self, from: &[u8], direction: Direction, visit: Visitor<'_>) -> Result<()> {

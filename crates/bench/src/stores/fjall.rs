@@ -1,31 +1,38 @@
 //! fjall: a log-structured merge tree in Rust.
+//!
+//! Transactions have one writer at a time, so they track no reads. Other operations bypass them.
 
 use std::path::Path;
 
 use fjall::config::CompressionPolicy;
-use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{
+    CompressionType, Keyspace, KeyspaceCreateOptions, PersistMode, Readable,
+    SingleWriterTxDatabase, SingleWriterTxKeyspace,
+};
 
 use super::scan::visit_all;
-use super::{Direction, Durability, Options, Pair, Store, Visitor};
+use super::{Change, Direction, Durability, MISSING_KEY, Options, Pair, Store, Visitor};
 use crate::Result;
 
 struct Fjall {
-    db: Database,
+    db: SingleWriterTxDatabase,
+    transactional: SingleWriterTxKeyspace,
     keys: Keyspace,
     durability: Durability,
 }
 
 /// Opens or creates a database.
 pub fn open(dir: &Path, options: Options) -> Result<Box<dyn Store>> {
-    let db = Database::builder(dir)
+    let db = SingleWriterTxDatabase::builder(dir)
         .cache_size(options.cache as u64)
         .journal_compression(CompressionType::None)
         .open()?;
-    let keys = db.keyspace("bench", || {
+    let transactional = db.keyspace("bench", || {
         KeyspaceCreateOptions::default()
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
     })?;
-    Ok(Box::new(Fjall { db, keys, durability: options.durability }))
+    let keys = transactional.inner().clone();
+    Ok(Box::new(Fjall { db, transactional, keys, durability: options.durability }))
 }
 
 impl Store for Fjall {
@@ -42,12 +49,25 @@ impl Store for Fjall {
     }
 
     fn set_many(&self, pairs: &[Pair]) -> Result<()> {
-        let mut batch = self.db.batch();
+        let mut batch = self.db.inner().batch();
         for (key, value) in pairs {
             batch.insert(&self.keys, key.as_slice(), value.as_slice());
         }
         batch.commit()?;
         Ok(())
+    }
+
+    fn transact(&self, keys: &[Vec<u8>], change: Change<'_>) -> Result<()> {
+        let mode = match self.durability {
+            Durability::Os => PersistMode::Buffer,
+            Durability::Always => PersistMode::SyncData,
+        };
+        let mut tx = self.db.write_tx().durability(Some(mode));
+        for key in keys {
+            let value = tx.get(&self.keys, key)?.ok_or(MISSING_KEY)?;
+            tx.insert(&self.transactional, key.as_slice(), change(&value));
+        }
+        Ok(tx.commit()?)
     }
 
     fn scan(&self, from: &[u8], direction: Direction, visit: Visitor<'_>) -> Result<()> {

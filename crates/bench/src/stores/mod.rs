@@ -69,6 +69,9 @@ pub struct Options {
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
+/// Computes the new value of a key from its current one.
+pub type Change<'a> = &'a dyn Fn(&[u8]) -> Vec<u8>;
+
 /// What is asked of every store. Handles are shared by threads.
 pub trait Store: Send + Sync {
     /// Sets one key; returns when it is as durable as asked.
@@ -80,6 +83,11 @@ pub trait Store: Send + Sync {
     /// Sets many keys as cheaply as the store can; for preparation, never measured.
     fn set_many(&self, pairs: &[Pair]) -> Result<()> {
         pairs.iter().try_for_each(|(key, value)| self.set(key, value))
+    }
+
+    /// Reads and replaces the values of existing keys in one serializable transaction.
+    fn transact(&self, _keys: &[Vec<u8>], _change: Change<'_>) -> Result<()> {
+        Err("n/a: transactions are compared with redb and fjall".into())
     }
 
     /// Visits entries in order. Starts with `from`, or the next key in this direction.
@@ -133,6 +141,8 @@ pub trait Store: Send + Sync {
 
 /// The error of a store that cannot be compacted while it is in use.
 pub const NO_COMPACTION: &str = "n/a: no online compaction call";
+
+const MISSING_KEY: &str = "a key of a transaction is missing";
 
 /// The store that is measured against the others.
 pub const OURS: &str = "aryavarth";

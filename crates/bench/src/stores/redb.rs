@@ -6,11 +6,11 @@
 use std::path::Path;
 
 use redb::{
-    Database, Durability as Commit, ReadableDatabase, ReadableTableMetadata, TableDefinition,
-    WriteTransaction,
+    Database, Durability as Commit, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    TableDefinition, WriteTransaction,
 };
 
-use super::{Direction, Durability, Options, Pair, Store, Visitor};
+use super::{Change, Direction, Durability, MISSING_KEY, Options, Pair, Store, Visitor};
 use crate::Result;
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("bench");
@@ -57,6 +57,18 @@ impl Store for Redb {
         {
             let mut table = txn.open_table(TABLE)?;
             for (key, value) in pairs {
+                table.insert(key.as_slice(), value.as_slice())?;
+            }
+        }
+        Ok(txn.commit()?)
+    }
+
+    fn transact(&self, keys: &[Vec<u8>], change: Change<'_>) -> Result<()> {
+        let txn = self.begin(self.commit)?;
+        {
+            let mut table = txn.open_table(TABLE)?;
+            for key in keys {
+                let value = change(table.get(key.as_slice())?.ok_or(MISSING_KEY)?.value());
                 table.insert(key.as_slice(), value.as_slice())?;
             }
         }

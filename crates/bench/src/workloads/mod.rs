@@ -12,6 +12,7 @@ mod rank;
 mod reopen;
 mod scan;
 mod summary;
+mod transactions;
 mod ycsb;
 mod ycsb_e;
 
@@ -98,6 +99,9 @@ pub fn run(task: &Task, say: Say<'_>) -> Result<()> {
         Work::Get { pick, threads } => get::run(&bench, pick, threads, say)?,
         Work::Ycsb { reads, threads } => ycsb::run(&bench, reads, threads, say)?,
         Work::Durable { writers } => durable::run(&bench, writers, say)?,
+        Work::Transactions { durability, threads, keys } => {
+            transactions::run(&bench, durability, threads, keys, say)?
+        }
         Work::Reopen if task.part == Part::WriteUntilKilled => reopen::prepare(&bench, say)?,
         Work::Reopen => reopen::measure(&bench, overwrite::ROUNDS, say)?,
         Work::Memory { .. } => memory::run(&bench, say)?,

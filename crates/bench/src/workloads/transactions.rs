@@ -1,0 +1,60 @@
+//! Transactions that read two random keys and raise the versions in their values. The sum of all
+//! versions then shows whether an update was lost.
+
+use fastrand::Rng;
+
+use super::phase::Plan;
+use super::{Bench, Message, Say};
+use crate::Result;
+use crate::data::Data;
+use crate::stores::{Durability, Store};
+
+const CHANGED_KEYS: usize = 2;
+
+/// Measures transactions on a store with at most `keys` keys.
+pub fn run(
+    bench: &Bench<'_>,
+    durability: Durability,
+    threads: usize,
+    keys: u64,
+    say: Say<'_>,
+) -> Result<()> {
+    let keys = keys.min(bench.keys);
+    let store = bench.open(Durability::Os)?;
+    bench.set_in_batches(&*store, 0..keys, 0, |i| i)?;
+    store.close()?;
+    let store = bench.open(durability)?;
+    // Also fills the caches.
+    let before = sum_of_versions(bench, &*store, keys)?;
+    let raise = |old: &[u8]| {
+        let (i, version) = Data::number(old).zip(Data::version(old)).unwrap_or_default();
+        let mut new = Vec::new();
+        bench.data.value(i, version + 1, &mut new);
+        new
+    };
+    let phase = Plan::sampled(threads, bench.task.settings.seconds).run(|thread| {
+        let (mut rng, store) = (Rng::with_seed(thread as u64), &store);
+        let mut chosen = vec![Vec::new(); CHANGED_KEYS];
+        move |_| {
+            for key in &mut chosen {
+                bench.data.key(rng.u64(..keys), key);
+            }
+            store.transact(&chosen, &raise).map(|()| true)
+        }
+    })?;
+    let updates = sum_of_versions(bench, &*store, keys)? - before;
+    if updates != phase.ops * CHANGED_KEYS as u64 {
+        return Err(format!("{} transactions made {updates} updates", phase.ops).into());
+    }
+    say(&Message::Run { figures: phase.figures(), notes: Vec::new() });
+    store.close()
+}
+
+fn sum_of_versions(bench: &Bench<'_>, store: &dyn Store, keys: u64) -> Result<u64> {
+    let mut key = Vec::new();
+    (0..keys).try_fold(0, |sum, i| {
+        let mut version = None;
+        store.get(bench.data.key(i, &mut key), &mut |value| version = Data::version(value))?;
+        Ok(sum + u64::from(version.ok_or("a value is missing, or too short for a version")?))
+    })
+}
