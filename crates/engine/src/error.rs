@@ -274,6 +274,13 @@ pub enum Error {
     /// repeated when its closure returns.
     #[error("another write has changed what the transaction has read")]
     Conflict,
+    /// The closure of a [transaction](crate::KvStore::transaction) has written to its store directly, or
+    /// begun another transaction. Use the methods of its [`Transaction`](crate::Transaction).
+    #[error(
+        "this thread is inside a transaction of the store: nothing was written; write through the \
+         transaction, for example with `tx.set`"
+    )]
+    InTransaction,
     /// The keyspace belongs to another store. Use a keyspace of this one.
     #[error("the keyspace belongs to another store")]
     OtherStore,

@@ -232,6 +232,8 @@ pub struct Appender {
     scratch: Vec<u8>,
     /// Bytes appended since the store was opened.
     pub appended: u64,
+    /// Counts the changes that may remove keys without a record.
+    pub keyspace_changes: u64,
     /// The records of the last append.
     pub changes: Vec<Change>,
     /// Batches waiting for a sync.
@@ -258,6 +260,7 @@ impl Appender {
             segment_size,
             scratch: Vec::new(),
             appended: 0,
+            keyspace_changes: 0,
             changes: Vec::new(),
             gathered: Gathered::default(),
             has_leader: false,

@@ -1,6 +1,6 @@
 //! The effects that are appended but not yet applied.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 
@@ -52,14 +52,19 @@ impl AllInFlight {
         self.keys(keyspace).is_some_and(|keys| keys.keys().any(|key| is_wanted(key)))
     }
 
-    /// The effects on all such keys of a keyspace.
-    pub fn matching(
-        &self,
+    /// The effects on the keys of a keyspace, in no order.
+    pub fn of(&self, keyspace: KeyspaceNumber) -> impl Iterator<Item = (&[u8], InFlight)> {
+        self.keys(keyspace).into_iter().flatten().map(|(key, effect)| (&**key, *effect))
+    }
+
+    /// The keys of a keyspace that do not have the same effect in both.
+    pub fn differences<'a>(
+        &'a self,
+        other: &'a AllInFlight,
         keyspace: KeyspaceNumber,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> BTreeMap<&[u8], InFlight> {
-        let all = self.keys(keyspace).into_iter().flatten();
-        all.filter(|(key, _)| is_wanted(key)).map(|(key, effect)| (&**key, *effect)).collect()
+    ) -> BTreeSet<&'a [u8]> {
+        let keys = self.of(keyspace).chain(other.of(keyspace)).map(|(key, _)| key);
+        keys.filter(|key| self.get(keyspace, key) != other.get(keyspace, key)).collect()
     }
 
     pub fn insert(&mut self, keyspace: KeyspaceNumber, key: Box<[u8]>, effect: InFlight) {

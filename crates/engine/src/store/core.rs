@@ -38,6 +38,7 @@ use crate::store::group_commit::Committer;
 use crate::store::maintenance_lock::MaintenanceLock;
 use crate::store::signals::Signals;
 use crate::store::syncer::Syncer;
+use crate::store::turns::Turns;
 use crate::store::write::BatchWriter;
 
 /// The parts of an open store. Each background thread has a clone.
@@ -125,6 +126,7 @@ impl Core {
             syncer: syncer.clone(),
             committer: committer.clone(),
             compactor: compactor.clone(),
+            turns: Turns::default(),
             user_bytes: AtomicU64::new(0),
         });
         Core {

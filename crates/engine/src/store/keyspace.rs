@@ -190,7 +190,7 @@ impl Keyspace {
     /// - [`Error::Corrupt`] if the current record of a key cannot be read: nothing was written.
     /// - [`Error::OutcomeUnknown`]: the batch may or may not be found when the store is reopened.
     /// - [`Error::OtherStore`] if a keyspace in the batch belongs to another store: nothing was written.
-    /// - [`Error::Fenced`], [`Error::ReadOnly`], [`Error::Closed`].
+    /// - [`Error::InTransaction`], [`Error::Fenced`], [`Error::ReadOnly`], [`Error::Closed`].
     pub fn write(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.check_store(self.open.identity)?;
         if batch.does_nothing() {
@@ -249,7 +249,8 @@ impl Keyspace {
     /// as the options require, or when it has failed. `done` runs on a thread of the store, or on
     /// this one if there is nothing to wait for. It must not block. Batches submitted by one thread
     /// take effect in order. The caller should pause while
-    /// [`slows_writers`](crate::KvStore::slows_writers) is true.
+    /// [`slows_writers`](crate::KvStore::slows_writers) is true. Like each write, this waits while a
+    /// [transaction](crate::KvStore::transaction) has its turn.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.does_nothing() {
             return done(Ok(self.contents().segments.last_sequence()));

@@ -50,7 +50,10 @@ impl KeyspaceChange<'_> {
         // would not change.
         assert!(!core.replicas.in_use(), "a store with replicated logs is changed through them");
         core.contents.check_open()?;
-        KeyspaceChange::adding(core)
+        core.writer.turns.admit()?;
+        let mut change = KeyspaceChange::adding(core)?;
+        change.appender.keyspace_changes += 1;
+        Ok(change)
     }
 
     /// Creates those of the `wanted` keyspaces that do not exist, with these numbers or any.

@@ -57,6 +57,7 @@ pub mod submit;
 pub mod superseded;
 pub mod syncer;
 pub mod transaction;
+mod turns;
 pub mod two_step;
 pub mod typed;
 pub mod verify;
@@ -285,9 +286,12 @@ impl KvStore {
     /// other write had happened during it. If `run` returns an error, nothing is written. On return,
     /// the writes are as durable as the options require.
     ///
-    /// Nothing is locked. If another write has changed what the transaction has read, `run` is called
-    /// again. So it should be short, and have no other effects. A read in `run` may return
-    /// [`Error::Conflict`]: pass it on. For transactions that only read, a
+    /// If another write has changed what the transaction has read, `run` is called again. So it should
+    /// have no other effects. The first three runs lock nothing. Then the transaction gets a turn: other
+    /// writers wait until it commits, and keys expire for it by the time at which that run began.
+    ///
+    /// A read in `run` may return [`Error::Conflict`]: pass it on. Writes to this store that bypass the
+    /// [`Transaction`] return [`Error::InTransaction`]. For transactions that only read, a
     /// [`snapshot`](KvStore::snapshot) is simpler and never repeated.
     ///
     /// ```
@@ -312,8 +316,8 @@ impl KvStore {
     /// ```
     ///
     /// # Errors
-    /// Those of `run`, and as [`Keyspace::write`]. [`Error::Conflict`] if it was repeated 10 000 times,
-    /// for example because `run` itself writes to the store. [`Error::SnapshotEnded`] if its [`Snapshot`]
+    /// Those of `run`, and as [`Keyspace::write`]. [`Error::Conflict`] if `run` always waits for another
+    /// thread that changes what it has read. [`Error::SnapshotEnded`] if its [`Snapshot`]
     /// ends again and again, which other snapshots can cause, too.
     pub fn transaction<T, E: From<Error>>(
         &self,

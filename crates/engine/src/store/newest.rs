@@ -136,8 +136,7 @@ impl BatchWriter {
             }
             Ok(decision)
         };
-        let decided =
-            self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))?;
+        let decided = self.admitted(|| claim.get(), || self.try_to_write_decided(&decide))?;
         if matches!(decided, Decision::Write(_)) {
             // Afterwards, as only the decision shows whether the write removes.
             self.compactor.await_credit(|| claim.get());
@@ -180,7 +179,7 @@ impl BatchWriter {
         version: Sequence,
     ) -> Result<Option<Sequence>> {
         let operations = [operation];
-        self.compactor.with_space(
+        self.admitted(
             || claim_of(&operations),
             || self.try_to_write_if_current(&operations, version),
         )

@@ -147,7 +147,7 @@ impl BatchWriter {
         if requirements.all.is_empty() {
             return self.write(operations);
         }
-        self.compactor.with_space(
+        self.admitted(
             || claim_of(operations),
             || self.try_to_write_if_met(requirements, operations),
         )

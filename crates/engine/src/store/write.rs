@@ -12,6 +12,7 @@ use crate::log::append::{Placed, claim_of};
 use crate::log::commit::{Change, Completion, Pending};
 use crate::log::end::LogEnd;
 use crate::log::in_flight::InFlight;
+use crate::log::reserve::Claim;
 use crate::log::{Appender, Effect, Operation, Segment};
 use crate::options::Durability;
 use crate::ordered::{Content, PREFETCHED};
@@ -24,6 +25,7 @@ use crate::store::group_commit::Committer;
 use crate::store::previous::{self, Previous, Wanted};
 use crate::store::requirement::{Checked, Requirements};
 use crate::store::syncer::Syncer;
+use crate::store::turns::Turns;
 
 /// Capacity for changes that is kept after a large batch.
 const CHANGES_KEPT: usize = 8192;
@@ -41,6 +43,7 @@ pub struct BatchWriter {
     pub(super) committer: Arc<Committer>,
     /// Makes space for removes on a full disk.
     pub(super) compactor: Arc<Compactor>,
+    pub(super) turns: Turns,
     /// Bytes of keys and values written by callers since the store was opened.
     pub user_bytes: AtomicU64,
 }
@@ -68,13 +71,23 @@ pub(super) struct Lookup {
 }
 
 impl BatchWriter {
+    /// Runs `write` after the current [turn](super::turns), and again after making space if needed.
+    pub(super) fn admitted<T>(
+        &self,
+        claim: impl FnOnce() -> Claim,
+        write: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        self.turns.admit()?;
+        self.compactor.with_space(claim, write)
+    }
+
     /// Appends a batch. On return it is applied, and as durable as the options require.
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
             let last = self.write_unsynced(operations)?;
             return self.sync_if_asked().map(|()| last);
         }
-        self.compactor.with_space(|| claim_of(operations), || self.write_synced(operations))
+        self.admitted(|| claim_of(operations), || self.write_synced(operations))
     }
 
     fn write_synced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
@@ -90,8 +103,7 @@ impl BatchWriter {
 
     /// Appends a batch and applies it without waiting for the disk.
     pub fn write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
-        self.compactor
-            .with_space(|| claim_of(operations), || self.try_to_write_unsynced(operations))
+        self.admitted(|| claim_of(operations), || self.try_to_write_unsynced(operations))
     }
 
     fn try_to_write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
@@ -125,7 +137,7 @@ impl BatchWriter {
             return done(self.write_if_met(requirements, operations));
         }
         let mut done = Some(done);
-        let submitted = self.compactor.with_space(
+        let submitted = self.admitted(
             || claim_of(operations),
             || {
                 self.check_operations(operations)

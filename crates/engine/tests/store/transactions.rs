@@ -10,6 +10,9 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Options, Result, Transaction, UnixMillis};
 use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
 
+mod ranges;
+mod turns;
+
 const THREADS: u64 = 4;
 
 /// Runs `test` with writes that are synced, and with those that are not.
@@ -19,6 +22,11 @@ fn with_stores(test: impl Fn(&KvStore)) {
         let options = Options::default().durability(durability);
         test(&KvStore::open_with(directory.path(), options).unwrap());
     }
+}
+
+/// Writes while the closure of a transaction runs.
+pub fn on_other_thread<T: Send>(write: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(write).join().unwrap())
 }
 
 fn number(value: Option<Vec<u8>>) -> Option<u64> {
@@ -241,18 +249,6 @@ fn a_failed_transaction_writes_nothing() {
 }
 
 #[test]
-fn a_transaction_that_disturbs_itself_ends() {
-    let store = KvStore::in_memory().unwrap();
-    let endless: Result<()> = store.transaction(|tx| {
-        tx.get(&store, "a")?;
-        store.set("a", "")?;
-        tx.set(&store, "b", "")
-    });
-    assert!(matches!(endless, Err(Error::Conflict)));
-    assert_eq!(store.get("b").unwrap(), None);
-}
-
-#[test]
 fn keys_expire_for_transactions_too() {
     let disk = SimDisk::new();
     let options = Options::tiny().disk(Arc::new(disk.clone()));
@@ -351,7 +347,7 @@ fn a_keyspace_that_was_dropped_has_no_keys_and_refuses_writes() {
             keyspace.set("a", "").unwrap();
             let done: Result<()> = store.transaction(|tx| {
                 let is_there = read(tx, &keyspace)?;
-                store.drop_keyspace("some")?;
+                on_other_thread(|| store.drop_keyspace("some"))?;
                 tx.set(&store, "was there", [is_there.into()])
             });
             done.unwrap();
@@ -383,7 +379,7 @@ fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
     let done: Result<()> = store.transaction(|tx| {
         runs += 1;
         if runs == 1 {
-            exceed_limit()?;
+            on_other_thread(exceed_limit)?;
         }
         let count = tx.range(&ordered, ..)?.collect::<Result<Vec<_>>>()?.len();
         tx.set(&ordered, "count", [count as u8])
@@ -391,8 +387,18 @@ fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
     done.unwrap();
     assert_eq!(runs, 2);
     assert!(matches!(old.get(&store, "a"), Err(Error::SnapshotEnded)));
-    // A transaction whose snapshot always ends is not repeated for long.
-    let endless = store.transaction(|tx| exceed_limit().and_then(|()| tx.get(&ordered, "a")));
+}
+
+#[test]
+fn a_transaction_whose_snapshot_always_ends_is_not_repeated_for_long() {
+    let disk = SimDisk::new();
+    let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
+    let endless = store.transaction(|tx| {
+        disk.advance(Duration::from_secs(7200));
+        // Checks the time limit of all snapshots.
+        drop(store.snapshot()?);
+        tx.get(&store, "a")
+    });
     assert!(matches!(endless, Err(Error::SnapshotEnded)));
 }
 

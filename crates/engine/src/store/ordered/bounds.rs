@@ -69,10 +69,6 @@ impl Owned {
         (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice))
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
-        RangeBounds::<[u8]>::contains(&self.bounds(), key)
-    }
-
     /// Excludes `key`, and everything before it.
     pub fn start_after(&mut self, key: &[u8]) {
         exclude(&mut self.0[0], key);

@@ -20,7 +20,6 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::entries::FormerEntries;
-use super::ordered::Owned;
 #[cfg(feature = "server")]
 use super::reader::EntryRef;
 use super::{Entry, Keyspace, Open};
@@ -29,6 +28,7 @@ use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
 use crate::index::{Former, Index};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_order};
+use crate::keyspaces::removed_ranges::Span;
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::keys::LogKeys;
 use crate::options::Maintenance;
@@ -303,7 +303,7 @@ impl Snapshot {
 
     /// Whether the index still has the same entries in a range. In a hashed keyspace, any change
     /// counts.
-    pub(super) fn is_current(&self, keyspace: &Keyspace, range: &Owned) -> Result<bool> {
+    pub(super) fn is_current(&self, keyspace: &Keyspace, range: &Span) -> Result<bool> {
         let Some(former) = self.find(keyspace)? else { return Ok(keyspace.is_empty()) };
         let is_current = match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {

@@ -1,8 +1,11 @@
 //! Commits a transaction: checks that nothing it has read has changed, then appends its writes.
 
 use std::cell::Cell;
+use std::sync::MutexGuard;
 
-use super::{Scan, Source, Transaction, Written, empty_if_dropped};
+use super::overlay::{Overlay, SharedOverlay, Write};
+use super::scan::Scan;
+use super::{Source, Transaction, empty_if_dropped};
 use crate::error::{Error, Result};
 use crate::ids::ValueTag;
 use crate::log::append::claim_of;
@@ -11,42 +14,68 @@ use crate::reclaim::pin;
 use crate::store::contents::retry_if_file_gone;
 use crate::store::core::Core;
 use crate::store::newest::Newest;
+use crate::store::turns::Turn;
+
+/// Changes whenever a key is written or removed, but not when one expires or compaction moves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogState {
+    appended: u64,
+    keyspace_changes: u64,
+}
+
+impl LogState {
+    pub fn of(appender: &Appender) -> LogState {
+        LogState { appended: appender.appended, keyspace_changes: appender.keyspace_changes }
+    }
+}
+
+type Overlays<'a> = [MutexGuard<'a, Overlay>];
+
+fn operations<'a>(core: &Core, overlays: &'a Overlays<'_>) -> Vec<Operation<'a>> {
+    let clock = &core.contents.segments.clock;
+    let mut operations = Vec::new();
+    for overlay in overlays {
+        for (key, write) in overlay.writes() {
+            let effect = match write {
+                Write::Set { value, expires_at } => {
+                    let expires_at = expires_at.map(|at| clock.at_time_of_day(at));
+                    Effect::Set { value, tag: ValueTag::PLAIN, expires_at }
+                }
+                Write::Remove => Effect::Remove,
+                Write::InFlight(_) => continue,
+            };
+            operations.push(Operation { keyspace: overlay.keyspace.number(), key, effect });
+        }
+    }
+    operations
+}
 
 impl Transaction {
-    fn operations(&self, core: &Core) -> Vec<Operation<'_>> {
-        let clock = &core.contents.segments.clock;
-        let mut operations = Vec::new();
-        for (&keyspace, writes) in &self.writes {
-            operations.extend(writes.iter().map(|(key, written)| {
-                let effect = match written {
-                    Some(Written { value, expires_at }) => {
-                        let expires_at = expires_at.map(|at| clock.at_time_of_day(at));
-                        Effect::Set { value, tag: ValueTag::PLAIN, expires_at }
-                    }
-                    None => Effect::Remove,
-                };
-                Operation { keyspace, key, effect }
-            }));
-        }
-        operations
-    }
-
     /// Writes everything, unless something that was read has changed. Then returns how to read when
     /// the transaction is repeated. A full disk ends the snapshot; `disk_full` then has the cause.
+    /// The turn ends before the wait for a sync.
     pub(super) fn commit(
         &self,
         core: &Core,
+        turn: &mut Option<Turn<'_>>,
         disk_full: &mut Option<Error>,
     ) -> Result<Option<Source>> {
+        // A read may have failed because the snapshot has ended.
+        if self.has_failed || self.source == Source::Snapshot {
+            self.snapshot.check()?;
+        }
         if self.obstacle.is_some() {
             return Ok(self.obstacle);
         }
-        let operations = self.operations(core);
+        let overlays: Vec<_> = self.overlays.values().map(SharedOverlay::lock).collect();
+        let operations = if self.has_failed { Vec::new() } else { operations(core, &overlays) };
         if operations.is_empty() {
+            *turn = None;
+            let has_scanned_in_flight = overlays.iter().any(|overlay| overlay.has_read_in_flight);
             return match self.source {
                 Source::Newest => self.confirm(core),
                 // A snapshot is valid whatever has changed since, but writes in flight may be lost.
-                Source::Snapshot if self.has_read_in_flight => {
+                Source::Snapshot if self.has_read_in_flight || has_scanned_in_flight => {
                     core.committer.flush()?;
                     // After a panic of its leader, a commit has not synced them.
                     core.contents.segments.fence.check().map(|()| None)
@@ -54,9 +83,12 @@ impl Transaction {
                 Source::Snapshot => Ok(None),
             };
         }
+        if turn.is_none() {
+            core.writer.turns.admit()?;
+        }
         let refusal = Cell::new(None);
         let attempt = || {
-            let outcome = self.try_to_commit(core, &operations);
+            let outcome = self.try_to_commit(core, &overlays, &operations, turn);
             if let Err(error @ Error::DiskFull { .. }) = &outcome {
                 refusal.set(Some(error.clone()));
             }
@@ -71,25 +103,35 @@ impl Transaction {
         outcome
     }
 
-    fn try_to_commit(&self, core: &Core, operations: &[Operation<'_>]) -> Result<Option<Source>> {
+    fn try_to_commit(
+        &self,
+        core: &Core,
+        overlays: &Overlays<'_>,
+        operations: &[Operation<'_>],
+        turn: &mut Option<Turn<'_>>,
+    ) -> Result<Option<Source>> {
         core.writer.check_operations(operations)?;
         let guard = pin();
         let seen = core.writer.look_up(&guard, operations)?;
         let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
         core.contents.check_open()?;
-        if !self.is_valid(core, &appender)?.0 {
+        // After an undisturbed turn, it takes effect at the moment of its snapshot. So keys that
+        // expire or move all the time cannot starve it.
+        let is_undisturbed = self.log_state == Some(LogState::of(&appender));
+        if !is_undisturbed && !self.is_valid(core, overlays, &appender)?.0 {
             return Ok(Some(self.source));
         }
+        *turn = None;
         core.writer.write_looked_up(appender, operations, seen, guard).map(|_| None)
     }
 
-    /// Ends a transaction that writes nothing. What it has read must be durable, and must have
+    /// Ends a transaction without writes and scans. What it has read must be durable, and must have
     /// existed at one moment.
     fn confirm(&self, core: &Core) -> Result<Option<Source>> {
         let appender = core.log_end.lock();
         core.contents.check_open()?;
-        let (is_valid, may_be_lost) = self.is_valid(core, &appender)?;
+        let (is_valid, may_be_lost) = self.is_valid(core, &[], &appender)?;
         if !is_valid {
             return Ok(Some(self.source));
         }
@@ -100,7 +142,12 @@ impl Transaction {
     }
 
     /// Whether nothing that was read has changed, and whether any of it may still be lost.
-    fn is_valid(&self, core: &Core, appender: &Appender) -> Result<(bool, bool)> {
+    fn is_valid(
+        &self,
+        core: &Core,
+        overlays: &Overlays<'_>,
+        appender: &Appender,
+    ) -> Result<(bool, bool)> {
         let newest = Newest::new(&core.contents, appender);
         let check = || {
             for ((keyspace, key), version) in &self.reads {
@@ -109,19 +156,29 @@ impl Transaction {
                     return Ok(false);
                 }
             }
-            for Scan { keyspace, range } in &self.scans {
-                let is_in_range = |key: &[u8]| range.contains(key);
-                let [then, now] = [&self.in_flight, &appender.in_flight]
-                    .map(|in_flight| in_flight.matching(keyspace.number(), is_in_range));
-                if then != now || !self.snapshot.is_current(keyspace, range)? {
+            for overlay in overlays.iter().filter(|overlay| !overlay.scans.is_empty()) {
+                if !self.are_scans_valid(overlay, appender)? {
                     return Ok(false);
                 }
             }
-            // After a change of the wall clock, a time of day no longer says when an entry expires.
-            let is_exact = core.contents.segments.clock.time_of_day_deviation() == self.deviation;
-            Ok(self.first_expiry.get().is_none_or(|at| is_exact && !self.has_passed(Some(at))))
+            Ok(true)
         };
         let is_valid = retry_if_file_gone(check)?;
         Ok((is_valid, newest.saw_in_flight()))
+    }
+
+    fn are_scans_valid(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {
+        let keyspace = &overlay.keyspace;
+        let changed = self.in_flight.differences(&appender.in_flight, keyspace.number());
+        for part in overlay.scans.iter().flat_map(Scan::read_parts) {
+            if changed.range::<[u8], _>(part.bounds()).next().is_some()
+                || !self.snapshot.is_current(keyspace, &part)?
+            {
+                return Ok(false);
+            }
+        }
+        // After a change of the wall clock, a time of day no longer says when an entry expires.
+        let is_exact = keyspace.contents().segments.clock.time_of_day_deviation() == self.deviation;
+        Ok(overlay.first_expiry.is_none_or(|at| is_exact && !self.has_passed(Some(at))))
     }
 }

@@ -1,111 +1,182 @@
 //! The entries that a transaction sees: those of the snapshot, changed by newer writes.
 
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::ops;
 
+use super::gaps::only;
+use super::overlay::{Overlay, SharedOverlay, Write};
 use crate::error::Result;
-use crate::ids::UnixMillis;
 use crate::keyspaces::catalog::KeyspaceKind;
-use crate::store::Entry;
 use crate::store::iterate::Iter;
+use crate::store::ordered::{End, Range};
+use crate::store::{Entry, Snapshot};
 
 type Pair = (Vec<u8>, Vec<u8>);
 
-/// Writes that the snapshot lacks: those in flight, and those of the transaction. `None` removes the key.
-pub(super) type Newer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+/// Reads the next stored entry at an end.
+type Read<I> = fn(&mut I) -> Option<Result<Entry>>;
 
-/// The earliest time of day at which an entry expires that a transaction has read from a range.
-#[derive(Debug)]
-pub(super) struct FirstExpiry(AtomicU64);
-
-impl FirstExpiry {
-    pub fn new() -> Arc<FirstExpiry> {
-        Arc::new(FirstExpiry(AtomicU64::new(u64::MAX)))
-    }
-
-    /// Notes that an entry is read.
-    pub fn note(&self, entry: Entry) -> Pair {
-        if let Some(at) = entry.expires_at {
-            self.0.fetch_min(at.0, Relaxed);
-        }
-        (entry.key, entry.value)
-    }
-
-    pub fn get(&self) -> Option<UnixMillis> {
-        Some(self.0.load(Relaxed)).filter(|at| *at != u64::MAX).map(UnixMillis)
-    }
-}
+/// Fewer removed keys in a row are no [gap](super::gaps), because reading them is as fast as a seek.
+const SHORTEST_GAP: usize = if cfg!(any(test, feature = "simulation")) { 2 } else { 8 };
 
 /// Iterates over keys and values in a [`Transaction`](crate::Transaction); over a
 /// [range](crate::Transaction::range), from either end. Writes of the transaction after the iterator was created have no
 /// effect on it.
 #[derive(Debug)]
 pub struct TransactionEntries<I = Iter> {
-    stored: I,
-    kind: KeyspaceKind,
-    /// The writes that were not returned yet.
-    newer: Newer,
-    /// The next stored entries at the front and at the back, if they were read already.
-    ahead: [Option<Pair>; 2],
-    first_expiry: Arc<FirstExpiry>,
+    overlay: SharedOverlay,
+    merge: Merge<I>,
 }
 
-#[derive(Clone, Copy)]
-enum End {
-    Front = 0,
-    Back = 1,
+#[derive(Debug)]
+struct Merge<I> {
+    snapshot: Snapshot,
+    /// The number of the scan in the overlay.
+    scan: usize,
+    stored: I,
+    /// Converts a range of the snapshot, with which `stored` continues behind a gap.
+    convert: fn(Range) -> I,
+    /// The next stored entries at both ends, if they were read already.
+    ahead: [Option<Entry>; 2],
+    /// Whether an entry was unreadable. A gap must not hide it from other iterators.
+    has_failed: bool,
 }
 
 impl<I> TransactionEntries<I> {
     pub(super) fn new(
+        overlay: SharedOverlay,
+        snapshot: Snapshot,
+        scan: usize,
         stored: I,
-        kind: KeyspaceKind,
-        newer: Newer,
-        first_expiry: Arc<FirstExpiry>,
+        convert: fn(Range) -> I,
     ) -> TransactionEntries<I> {
-        TransactionEntries { stored, kind, newer, ahead: [None, None], first_expiry }
+        let merge =
+            Merge { snapshot, scan, stored, convert, ahead: [None, None], has_failed: false };
+        TransactionEntries { overlay, merge }
     }
 
-    /// The next entry at an end. `read` reads the next stored one there.
-    fn step(
-        &mut self,
-        end: End,
-        read: fn(&mut I) -> Option<Result<Entry>>,
-    ) -> Result<Option<Pair>> {
-        loop {
-            let mut stored = self.ahead[end as usize].take();
-            if stored.is_none() {
-                stored = read(&mut self.stored).transpose()?.map(|it| self.first_expiry.note(it));
-            }
-            // The other end may have read the last one.
-            let stored = stored.or_else(|| self.ahead[1 - end as usize].take());
-            let (newer, before) = match end {
-                End::Front => (self.newer.first_entry(), Ordering::Less),
-                End::Back => (self.newer.last_entry(), Ordering::Greater),
-            };
-            // In a hashed keyspace, new keys follow all stored ones.
-            let is_first = |key: &Vec<u8>| {
-                let is_ordered = self.kind == KeyspaceKind::Ordered;
-                stored.as_ref().is_none_or(|(other, _)| is_ordered && key.cmp(other) == before)
-            };
-            let (key, value) = match (newer.filter(|newer| is_first(newer.key())), stored) {
-                (Some(newer), stored) => {
-                    self.ahead[end as usize] = stored;
-                    newer.remove_entry()
-                }
-                (None, Some((key, value))) => {
-                    let value = self.newer.remove(&key).unwrap_or(Some(value));
-                    (key, value)
-                }
-                (None, None) => return Ok(None),
-            };
-            if let Some(value) = value {
-                return Ok(Some((key, value)));
+    fn step(&mut self, end: End, read: Read<I>) -> Option<Result<Pair>> {
+        let (overlay, merge) = (&mut *self.overlay.lock(), &mut self.merge);
+        let kind = overlay.keyspace.kind();
+        let next = match kind {
+            KeyspaceKind::Hashed => merge.next_hashed(overlay, read),
+            KeyspaceKind::Ordered => merge.next_in_order(overlay, end, read),
+        };
+        merge.has_failed |= next.is_err();
+        if kind == KeyspaceKind::Hashed || !matches!(next, Ok(Some(_))) {
+            overlay.scans[merge.scan].depend_on_all();
+        }
+        next.transpose()
+    }
+}
+
+impl<I> Merge<I> {
+    /// Written keys follow all others.
+    fn next_hashed(&mut self, overlay: &mut Overlay, read: Read<I>) -> Result<Option<Pair>> {
+        while let Some(entry) = read(&mut self.stored).transpose()? {
+            if overlay.get_for(self.scan, &entry.key).is_none() {
+                return Ok(Some(note_expiry(overlay, entry)));
             }
         }
+        while let Some(keys) = overlay.next_key(self.scan, End::Start).map(only) {
+            overlay.scans[self.scan].pass(End::Start, keys.clone());
+            if let Some(pair) = self.resolve(overlay, &keys.start, None)? {
+                return Ok(Some(pair));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_in_order(
+        &mut self,
+        overlay: &mut Overlay,
+        end: End,
+        read: Read<I>,
+    ) -> Result<Option<Pair>> {
+        let (mut removed, mut count): (Option<ops::Range<Vec<u8>>>, _) = (None, 0);
+        let next = loop {
+            let Some((key, stored)) = self.take_key(overlay, end, read)? else { break None };
+            overlay.scans[self.scan].pass(end, only(&key));
+            if let Some(pair) = self.resolve(overlay, &key, stored)? {
+                break Some(pair);
+            }
+            self.skip_gap(overlay, end, &key);
+            let key = only(&key);
+            removed = Some(match removed {
+                Some(others) => others.start.min(key.start)..others.end.max(key.end),
+                None => key,
+            });
+            count += 1;
+        };
+        if let Some(gap) = removed.filter(|_| count >= SHORTEST_GAP && !self.has_failed)
+            && let Some(gaps) = overlay.gaps_for(self.scan)
+        {
+            gaps.add(gap);
+        }
+        Ok(next)
+    }
+
+    /// The next key at an end that is stored or written, and its stored entry.
+    fn take_key(
+        &mut self,
+        overlay: &Overlay,
+        end: End,
+        read: Read<I>,
+    ) -> Result<Option<(Vec<u8>, Option<Entry>)>> {
+        let here = end as usize;
+        if self.ahead[here].is_none() {
+            // The other end may have read the last one.
+            self.ahead[here] =
+                read(&mut self.stored).transpose()?.or_else(|| self.ahead[1 - here].take());
+        }
+        let stored = self.ahead[here].as_ref().map(|entry| &*entry.key);
+        let keys = stored.into_iter().chain(overlay.next_key(self.scan, end));
+        let key = if end == End::Start { keys.min() } else { keys.max() };
+        let Some(key) = key.map(<[u8]>::to_vec) else { return Ok(None) };
+        let stored = self.ahead[here].take_if(|entry| entry.key == key);
+        Ok(Some((key, stored)))
+    }
+
+    /// The entry of `key` after the writes that this scan sees.
+    fn resolve(
+        &self,
+        overlay: &mut Overlay,
+        key: &[u8],
+        stored: Option<Entry>,
+    ) -> Result<Option<Pair>> {
+        let entry = match overlay.get_for(self.scan, key) {
+            None => stored,
+            Some(Write::Set { value, .. }) => return Ok(Some((key.to_vec(), value.clone()))),
+            Some(Write::Remove) => None,
+            Some(&Write::InFlight(effect)) => {
+                overlay.has_read_in_flight = true;
+                effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))?
+            }
+        };
+        Ok(entry.map(|entry| note_expiry(overlay, entry)))
+    }
+
+    fn skip_gap(&mut self, overlay: &mut Overlay, end: End, key: &[u8]) {
+        let Some(gap) = overlay.gaps_for(self.scan).and_then(|gaps| gaps.around(key)) else {
+            return;
+        };
+        let scan = &mut overlay.scans[self.scan];
+        scan.pass(end, gap);
+        self.stored = (self.convert)(match scan.unread() {
+            Some(unread) => self.snapshot.range(&overlay.keyspace, unread.bounds()),
+            None => self.snapshot.range(&overlay.keyspace, key..key),
+        });
+        self.ahead = [None, None];
+    }
+}
+
+fn note_expiry(overlay: &mut Overlay, entry: Entry) -> Pair {
+    overlay.first_expiry = overlay.first_expiry.into_iter().chain(entry.expires_at).min();
+    (entry.key, entry.value)
+}
+
+impl<I> Drop for TransactionEntries<I> {
+    fn drop(&mut self) {
+        self.overlay.lock().end_scan(self.merge.scan);
     }
 }
 
@@ -114,12 +185,12 @@ impl<I: Iterator<Item = Result<Entry>>> Iterator for TransactionEntries<I> {
 
     /// The next key, or an error for one key that cannot be read.
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(End::Front, I::next).transpose()
+        self.step(End::Start, I::next)
     }
 }
 
 impl<I: DoubleEndedIterator<Item = Result<Entry>>> DoubleEndedIterator for TransactionEntries<I> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(End::Back, I::next_back).transpose()
+        self.step(End::End, I::next_back)
     }
 }

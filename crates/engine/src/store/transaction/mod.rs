@@ -8,7 +8,8 @@
 //!    └───────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Nothing is locked while the closure runs. There are two ways to read:
+//! Nothing is locked while the closure runs, until it is [repeated](retry) several times.
+//! There are two ways to read:
 //!
 //! - *Newest*: the state after all batches that were appended when the transaction began, durable or
 //!   not. So a repeated transaction does not wait for the sync of the write that was in its way.
@@ -18,25 +19,28 @@
 
 mod commit;
 mod entries;
+mod gaps;
+mod overlay;
+mod retry;
+mod scan;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::convert::identity;
 
+use self::commit::LogState;
 pub use self::entries::TransactionEntries;
-use self::entries::{FirstExpiry, Newer};
+use self::overlay::{SharedOverlay, Write};
+pub(super) use self::retry::run;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis};
+use crate::keyspaces::removed_ranges::Span;
 use crate::log::in_flight::{AllInFlight, InFlight};
+use crate::store::iterate::Iter;
 use crate::store::ordered::{KeyRange, Owned, Range};
 use crate::store::snapshot::Snapshot;
+use crate::store::turns::Turn;
 use crate::store::{Entry, Keyspace, KvStore};
 
-/// How often a transaction is repeated. One gets there if its closure writes through the store, or if
-/// what it reads changes during each run.
-const MOST_RUNS: u32 = 10_000;
-/// How often a transaction is repeated because its snapshot has ended. If one snapshot needs too much
-/// memory, all end.
-const MOST_ENDED_SNAPSHOTS: u32 = 8;
 /// Maximum number of writes in flight that a transaction copies while the appender is locked.
 const MOST_IN_FLIGHT: usize = 4096;
 
@@ -59,22 +63,15 @@ pub struct Transaction {
     last: Sequence,
     /// The versions of the keys that were read.
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
-    scans: Vec<Scan>,
-    first_expiry: Arc<FirstExpiry>,
+    /// The state of the log when it began, if it has a turn.
+    log_state: Option<LogState>,
     /// The difference between the expiry clock and the time of day when it began.
     deviation: i64,
-    writes: BTreeMap<KeyspaceNumber, Writes>,
+    overlays: BTreeMap<KeyspaceNumber, SharedOverlay>,
+    /// Whether the closure has returned an error, so that nothing is written.
+    has_failed: bool,
     /// How to repeat the transaction, if a read has failed because of a newer write.
     obstacle: Option<Source>,
-}
-
-/// The last write to each key. `None` removes it.
-type Writes = BTreeMap<Vec<u8>, Option<Written>>;
-
-#[derive(Clone, Debug)]
-struct Written {
-    value: Vec<u8>,
-    expires_at: Option<UnixMillis>,
 }
 
 /// Which state a transaction reads.
@@ -82,47 +79,6 @@ struct Written {
 enum Source {
     Newest,
     Snapshot,
-}
-
-/// Keys that were read together.
-#[derive(Debug)]
-struct Scan {
-    keyspace: Keyspace,
-    range: Owned,
-}
-
-/// Runs `run` until no other write is in its way. See [`KvStore::transaction`].
-pub(super) fn run<T, E: From<Error>>(
-    store: &KvStore,
-    mut run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,
-) -> std::result::Result<T, E> {
-    let (mut source, mut ended) = (Source::Newest, 0);
-    for _ in 0..MOST_RUNS {
-        let mut transaction = Transaction::begin(store, source)?;
-        let outcome = run(&mut transaction);
-        if outcome.is_err() {
-            transaction.writes.clear();
-        }
-        // A read may have failed because the snapshot has ended.
-        let needs_snapshot = outcome.is_err() || transaction.source == Source::Snapshot;
-        let checked = if needs_snapshot { transaction.snapshot.check() } else { Ok(()) };
-        let mut disk_full = None;
-        match checked.and_then(|()| transaction.commit(store.core(), &mut disk_full)) {
-            Ok(None) => return outcome,
-            Ok(Some(next)) => source = next,
-            Err(Error::SnapshotEnded) if ended < MOST_ENDED_SNAPSHOTS => {
-                ended += 1;
-                drop(transaction);
-                // Until this memory is free, the next write would end the next snapshot, too.
-                store.contents().keyspaces.free_history();
-            }
-            Err(Error::SnapshotEnded) => {
-                return Err(disk_full.unwrap_or(Error::SnapshotEnded).into());
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(Error::Conflict.into())
 }
 
 /// Begins a snapshot. Also returns the writes that it lacks, unless there are many: then it waits for them.
@@ -150,8 +106,12 @@ impl Transaction {
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.snapshot.check_store(keyspace)?;
         let (number, key) = (keyspace.number(), key.as_ref());
-        if let Some(written) = self.writes.get(&number).and_then(|writes| writes.get(key)) {
-            return Ok(written.as_ref().map(|written| written.value.clone()));
+        if let Some(overlay) = self.overlays.get(&number) {
+            match overlay.lock().get(key) {
+                Some(Write::Set { value, .. }) => return Ok(Some(value.clone())),
+                Some(Write::Remove) => return Ok(None),
+                Some(Write::InFlight(_)) | None => {}
+            }
         }
         let found = match self.source {
             Source::Newest => self.read_newest(keyspace, key)?,
@@ -177,7 +137,7 @@ impl Transaction {
     }
 
     /// Iterates over the keys in a range of an [ordered](Keyspace::ordered) keyspace, from either end.
-    /// A write by others to any key in the range is a conflict, also if not all keys are read.
+    /// A write by others is a conflict only between an end and the last key that was read from there.
     ///
     /// # Errors
     /// Also [`Error::WrongKind`].
@@ -187,21 +147,21 @@ impl Transaction {
         range: impl KeyRange,
     ) -> Result<TransactionEntries<Range>> {
         keyspace.tree()?;
-        let range = Owned::new(range);
+        let range = Span::new(range.bounds());
         let stored = self.snapshot.range(keyspace, range.bounds());
-        self.scan(keyspace, range, stored)
+        self.scan(keyspace, range, stored, identity)
     }
 
     /// Iterates over the keys that begin with `prefix`, as they are now; in order if the keyspace is
-    /// ordered. A write by others to such a key is a conflict. In a hashed keyspace, each write is.
+    /// ordered. Conflicts are as for a [`range`](Transaction::range). In a hashed keyspace, each write is one.
     pub fn iter_prefix(
         &mut self,
         keyspace: &Keyspace,
         prefix: impl AsRef<[u8]>,
     ) -> Result<TransactionEntries> {
-        let range = Owned::of_prefix(prefix.as_ref());
+        let range = Span::new(Owned::of_prefix(prefix.as_ref()).bounds());
         let stored = self.snapshot.iter_prefix(keyspace, prefix);
-        self.scan(keyspace, range, stored)
+        self.scan(keyspace, range, stored, Iter::from)
     }
 
     /// Sets the value of `key`. It does not expire.
@@ -215,7 +175,7 @@ impl Transaction {
         value: impl AsRef<[u8]>,
     ) -> Result<()> {
         let value = value.as_ref().to_vec();
-        self.write(keyspace, key.as_ref(), Some(Written { value, expires_at: None }))
+        self.write(keyspace, key.as_ref(), Write::Set { value, expires_at: None })
     }
 
     /// Sets the value of `key` until `expires_at`, a time of day.
@@ -230,8 +190,12 @@ impl Transaction {
         expires_at: impl Into<UnixMillis>,
     ) -> Result<()> {
         let (value, expires_at) = (value.as_ref().to_vec(), Some(expires_at.into()));
-        let written = (!self.has_passed(expires_at)).then_some(Written { value, expires_at });
-        self.write(keyspace, key.as_ref(), written)
+        let write = if self.has_passed(expires_at) {
+            Write::Remove
+        } else {
+            Write::Set { value, expires_at }
+        };
+        self.write(keyspace, key.as_ref(), write)
     }
 
     /// Removes `key`, whether or not it has a value.
@@ -239,7 +203,7 @@ impl Transaction {
     /// # Errors
     /// [`Error::OtherStore`].
     pub fn remove(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<()> {
-        self.write(keyspace, key.as_ref(), None)
+        self.write(keyspace, key.as_ref(), Write::Remove)
     }
 
     /// Removes all keys in a range of an [ordered](Keyspace::ordered) keyspace, as they are now. Returns
@@ -248,11 +212,11 @@ impl Transaction {
     /// It writes a record for each key, so [`Keyspace::remove_range`] is faster for many keys.
     pub fn remove_range(&mut self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         keyspace.tree()?;
-        let range = Owned::new(range);
+        let range = Span::new(range.bounds());
         let stored = self.snapshot.range(keyspace, range.bounds()).without_values();
         let mut removed = 0;
-        for entry in self.scan(keyspace, range, stored)? {
-            self.write(keyspace, &entry?.0, None)?;
+        for entry in self.scan(keyspace, range, stored, Range::without_values)? {
+            self.write(keyspace, &entry?.0, Write::Remove)?;
             removed += 1;
         }
         Ok(removed)
@@ -260,10 +224,17 @@ impl Transaction {
 }
 
 impl Transaction {
-    fn begin(store: &KvStore, source: Source) -> Result<Transaction> {
+    fn begin(store: &KvStore, source: Source, turn: Option<&Turn<'_>>) -> Result<Transaction> {
         let deviation = store.contents().segments.clock.time_of_day_deviation();
+        let mut log_state = None;
         let (snapshot, in_flight) = match source {
             Source::Newest => (store.snapshot()?, AllInFlight::default()),
+            // Copies any number of writes in flight: their commit may call a writer that waits for the turn.
+            Source::Snapshot if turn.is_some() => {
+                let appender = store.core().log_end.lock();
+                log_state = Some(LogState::of(&appender));
+                (store.snapshot()?, appender.in_flight.clone())
+            }
             Source::Snapshot => snapshot_with_in_flight(store)?,
         };
         // Read afterwards, so it includes all that the snapshot has.
@@ -275,10 +246,10 @@ impl Transaction {
             source,
             last,
             reads: HashMap::new(),
-            scans: Vec::new(),
-            first_expiry: FirstExpiry::new(),
+            log_state,
             deviation,
-            writes: BTreeMap::new(),
+            overlays: BTreeMap::new(),
+            has_failed: false,
             obstacle: None,
         })
     }
@@ -289,9 +260,9 @@ impl Transaction {
         Err(Error::Conflict)
     }
 
-    fn write(&mut self, keyspace: &Keyspace, key: &[u8], written: Option<Written>) -> Result<()> {
+    fn write(&mut self, keyspace: &Keyspace, key: &[u8], write: Write) -> Result<()> {
         self.snapshot.check_store(keyspace)?;
-        self.writes.entry(keyspace.number()).or_default().insert(key.to_vec(), written);
+        self.overlay(keyspace).lock().write(key, write);
         Ok(())
     }
 
@@ -335,8 +306,9 @@ impl Transaction {
     fn scan<I>(
         &mut self,
         keyspace: &Keyspace,
-        range: Owned,
+        range: Span,
         stored: I,
+        convert: fn(Range) -> I,
     ) -> Result<TransactionEntries<I>> {
         self.snapshot.check_store(keyspace)?;
         if self.source == Source::Newest {
@@ -348,24 +320,12 @@ impl Transaction {
             }
             self.source = Source::Snapshot;
         }
-        let newer = self.newer(keyspace.number(), &range)?;
-        self.scans.push(Scan { keyspace: keyspace.clone(), range });
-        Ok(TransactionEntries::new(stored, keyspace.kind(), newer, Arc::clone(&self.first_expiry)))
+        let overlay = self.overlay(keyspace).clone();
+        let scan = overlay.lock().begin_scan(range, &self.in_flight);
+        Ok(TransactionEntries::new(overlay, self.snapshot.clone(), scan, stored, convert))
     }
 
-    /// The writes in a range that the snapshot lacks.
-    fn newer(&mut self, keyspace: KeyspaceNumber, range: &Owned) -> Result<Newer> {
-        let in_flight = self.in_flight.matching(keyspace, |key| range.contains(key));
-        let in_flight: Vec<_> = in_flight.into_iter().map(|(key, it)| (key.to_vec(), it)).collect();
-        let mut newer = Newer::new();
-        for (key, effect) in in_flight {
-            let entry = self.read_in_flight(effect)?;
-            newer.insert(key, entry.map(|entry| self.first_expiry.note(entry).1));
-        }
-        let writes = self.writes.get(&keyspace).into_iter().flatten();
-        for (key, written) in writes.filter(|(key, _)| range.contains(key)) {
-            newer.insert(key.clone(), written.as_ref().map(|it| it.value.clone()));
-        }
-        Ok(newer)
+    fn overlay(&mut self, keyspace: &Keyspace) -> &SharedOverlay {
+        self.overlays.entry(keyspace.number()).or_insert_with(|| SharedOverlay::new(keyspace))
     }
 }

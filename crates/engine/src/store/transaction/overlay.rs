@@ -1,0 +1,135 @@
+//! What a transaction adds to the snapshot of a keyspace: its writes, and the ranges that it reads.
+//!
+//! An iterator must not see later writes, and creating one must copy nothing. So scans have
+//! ascending numbers, and a key keeps its former writes while an iterator may need them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::gaps::Gaps;
+use super::scan::Scan;
+use crate::ids::UnixMillis;
+use crate::keyspaces::removed_ranges::Span;
+use crate::log::in_flight::{AllInFlight, InFlight};
+use crate::store::Keyspace;
+use crate::store::ordered::End;
+
+#[derive(Debug)]
+pub(super) enum Write {
+    Set {
+        value: Vec<u8>,
+        expires_at: Option<UnixMillis>,
+    },
+    Remove,
+    /// The write of another thread, which the snapshot lacks.
+    InFlight(InFlight),
+}
+
+#[derive(Debug)]
+struct Version {
+    /// The first scan that sees the write.
+    from_scan: usize,
+    write: Write,
+}
+
+#[derive(Debug)]
+pub(super) struct Overlay {
+    pub keyspace: Keyspace,
+    /// The versions of each key, oldest first.
+    writes: BTreeMap<Vec<u8>, Vec<Version>>,
+    /// The first scan that sees all writes.
+    complete_from: usize,
+    gaps: Gaps,
+    pub scans: Vec<Scan>,
+    /// The scans whose iterators exist.
+    open_scans: BTreeSet<usize>,
+    /// The earliest time of day at which an entry expires that a scan has returned.
+    pub first_expiry: Option<UnixMillis>,
+    pub has_read_in_flight: bool,
+}
+
+/// Shared by a transaction and its iterators.
+#[derive(Clone, Debug)]
+pub(super) struct SharedOverlay(Arc<Mutex<Overlay>>);
+
+impl SharedOverlay {
+    pub fn new(keyspace: &Keyspace) -> SharedOverlay {
+        SharedOverlay(Arc::new(Mutex::new(Overlay {
+            keyspace: keyspace.clone(),
+            writes: BTreeMap::new(),
+            complete_from: 0,
+            gaps: Gaps::default(),
+            scans: Vec::new(),
+            open_scans: BTreeSet::new(),
+            first_expiry: None,
+            has_read_in_flight: false,
+        })))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Overlay> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn seen_by(versions: &[Version], scan: usize) -> Option<&Write> {
+    let count = versions.partition_point(|version| version.from_scan <= scan);
+    versions[..count].last().map(|version| &version.write)
+}
+
+impl Overlay {
+    pub fn write(&mut self, key: &[u8], write: Write) {
+        if !matches!(write, Write::Remove) {
+            self.gaps.split(key);
+        }
+        self.complete_from = self.scans.len();
+        let versions = self.writes.entry(key.to_vec()).or_insert_with(|| Vec::with_capacity(1));
+        let last_open = self.open_scans.last().copied();
+        versions.truncate(versions.partition_point(|it| Some(it.from_scan) <= last_open));
+        versions.push(Version { from_scan: self.complete_from, write });
+    }
+
+    /// The last write to `key`.
+    pub fn get(&self, key: &[u8]) -> Option<&Write> {
+        self.get_for(self.complete_from, key)
+    }
+
+    /// The last write to `key` before a scan began.
+    pub fn get_for(&self, scan: usize, key: &[u8]) -> Option<&Write> {
+        seen_by(self.writes.get(key)?, scan)
+    }
+
+    /// The last write to each key.
+    pub fn writes(&self) -> impl Iterator<Item = (&[u8], &Write)> {
+        self.writes.iter().filter_map(|(key, versions)| Some((&**key, &versions.last()?.write)))
+    }
+
+    /// The unread key at an end of a scan that has a write, which the scan need not see.
+    pub fn next_key(&self, scan: usize, end: End) -> Option<&[u8]> {
+        let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread()?.bounds());
+        let next = if end == End::Start { unread.next() } else { unread.next_back() };
+        next.map(|(key, _)| &**key)
+    }
+
+    /// The gaps, unless there are writes that the scan does not see.
+    pub fn gaps_for(&mut self, scan: usize) -> Option<&mut Gaps> {
+        (scan >= self.complete_from).then_some(&mut self.gaps)
+    }
+
+    /// Returns the number of the new scan.
+    pub fn begin_scan(&mut self, range: Span, in_flight: &AllInFlight) -> usize {
+        let number = self.scans.len();
+        if number == 0 {
+            for (key, effect) in in_flight.of(self.keyspace.number()) {
+                let version = Version { from_scan: 0, write: Write::InFlight(effect) };
+                self.writes.entry(key.to_vec()).or_insert_with(|| vec![version]);
+            }
+        }
+        self.scans.push(Scan::new(range));
+        self.open_scans.insert(number);
+        number
+    }
+
+    pub fn end_scan(&mut self, scan: usize) {
+        self.open_scans.remove(&scan);
+    }
+}

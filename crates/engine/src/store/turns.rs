@@ -1,0 +1,134 @@
+//! Turns: writers wait while a transaction runs that has had several conflicts. So it does not starve.
+//!
+//! ```text
+//!  transaction   run ✗   run ✗   run ✗   ├── turn: run, append ──┤ sync
+//!  writers       ▪ ▪  ▪ ▪ ▪  ▪ ▪  ▪ ▪ ▪    wait                    ▪▪▪▪ ▪ ▪
+//! ```
+//!
+//! # Invariants
+//! - Serializability does not depend on turns. A write that was admitted earlier may be appended
+//!   during one; the transaction then runs again in the same turn.
+//! - A writer waits for at most one turn, and holds no lock of the log meanwhile.
+//! - A thread that has waited for the time limit of a turn revokes it. So a transaction that waits
+//!   for a writer does not deadlock.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ptr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::error::{Error, Result};
+
+thread_local! {
+    /// The stores for which this thread is in the closure of a transaction.
+    static ENTERED: RefCell<Vec<*const Turns>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Admits the writers of a store.
+#[derive(Debug, Default)]
+pub struct Turns {
+    /// Set when the holder of a turn is awake, so that writers can pass between two turns.
+    is_taken: AtomicBool,
+    queue: Mutex<Queue>,
+    ended: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The number of the current turn, or of the next one.
+    first: u64,
+    /// The time limits of that turn and of those behind it.
+    limits: VecDeque<Duration>,
+}
+
+/// Writers wait until this is dropped or revoked.
+pub struct Turn<'a> {
+    turns: &'a Turns,
+    number: u64,
+}
+
+impl Turns {
+    /// Called before each write. Waits for the end of the current turn.
+    ///
+    /// # Errors
+    /// [`Error::InTransaction`].
+    pub fn admit(&self) -> Result<()> {
+        self.check_outside_transaction()?;
+        if self.is_taken.load(Ordering::Relaxed) {
+            drop(self.await_end(self.queue()));
+        }
+        Ok(())
+    }
+
+    pub fn check_outside_transaction(&self) -> Result<()> {
+        match ENTERED.try_with(|entered| entered.borrow().contains(&ptr::from_ref(self))) {
+            Ok(true) => Err(Error::InTransaction),
+            // The destructor of another thread-local value may write.
+            Ok(false) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Runs the closure of a transaction. No write of this thread is admitted meanwhile.
+    pub fn refusing_writes<T>(&self, run: impl FnOnce() -> T) -> T {
+        struct Entered;
+        impl Drop for Entered {
+            fn drop(&mut self) {
+                let _ = ENTERED.try_with(|entered| entered.borrow_mut().pop());
+            }
+        }
+        let _ = ENTERED.try_with(|entered| entered.borrow_mut().push(ptr::from_ref(self)));
+        let _entered = Entered;
+        run()
+    }
+
+    /// Waits for all earlier turns, and begins one for which others wait at most for `limit`.
+    pub fn take(&self, limit: Duration) -> Turn<'_> {
+        let mut queue = self.queue();
+        let number = queue.first + queue.limits.len() as u64;
+        queue.limits.push_back(limit);
+        while queue.first < number {
+            queue = self.await_end(queue);
+        }
+        if queue.first == number {
+            self.is_taken.store(true, Ordering::Relaxed);
+        }
+        Turn { turns: self, number }
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cold]
+    fn await_end<'a>(&self, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
+        let Some(&limit) = queue.limits.front() else { return queue };
+        let number = queue.first;
+        let waited = self.ended.wait_timeout_while(queue, limit, |queue| queue.first == number);
+        let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.end(&mut queue, number);
+        queue
+    }
+
+    fn end(&self, queue: &mut Queue, number: u64) {
+        if queue.first == number {
+            queue.first += 1;
+            queue.limits.pop_front();
+            self.is_taken.store(false, Ordering::Relaxed);
+            self.ended.notify_all();
+        }
+    }
+}
+
+impl Turn<'_> {
+    pub fn is_revoked(&self) -> bool {
+        self.turns.queue().first != self.number
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.turns.end(&mut self.turns.queue(), self.number);
+    }
+}
