@@ -17,6 +17,10 @@ struct User {
 }
 
 impl StoredValue for User {
+    fn value_type() -> String {
+        "User".to_owned()
+    }
+
     fn to_value(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("JSON has all these types")
     }
@@ -32,7 +36,7 @@ pub fn main() -> Result<(), Error> {
     let store = KvStore::in_memory()?;
     // By country and number.
     let users = store.keyspace("users", Keyspace::ordered())?;
-    let users: TypedKeyspace<(String, u64), User> = TypedKeyspace::new(users);
+    let users: TypedKeyspace<(String, u64), User> = TypedKeyspace::new(users)?;
 
     let asha = ("in".to_owned(), 7);
     users.set(&asha, &User { name: "Asha".to_owned(), ..User::default() })?;

@@ -149,6 +149,20 @@ pub enum Error {
         /// The kind that was asked for.
         expected: crate::KeyspaceKind,
     },
+    /// The keyspace was first opened with other types. Use these, or convert its entries and call
+    /// [`forget_types`](crate::Keyspace::forget_types).
+    #[error(
+        "keyspace \"{name}\" has the types {actual}, not {expected}; open it with its types, or convert \
+         its entries and call `forget_types`"
+    )]
+    KeyspaceTypes {
+        /// The name of the keyspace.
+        name: String,
+        /// Its types.
+        actual: Box<crate::KeyspaceTypes>,
+        /// The types that were asked for.
+        expected: Box<crate::KeyspaceTypes>,
+    },
     /// A keyspace of this kind cannot do that. For example, only ordered ones have ranges.
     #[error("this works only in a keyspace that is {needed}")]
     WrongKind {

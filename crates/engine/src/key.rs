@@ -38,6 +38,9 @@ pub trait ToKey {
 
 /// A value that can be read from a key that [`ToKey`] has written.
 pub trait FromKey: Sized {
+    /// The name that a [`TypedKeyspace`](crate::TypedKeyspace) records. Keep it when you rename the type.
+    fn key_type() -> String;
+
     /// Takes the value from the start of `rest`. `None` if it is not there.
     fn take_from(rest: &mut &[u8]) -> Option<Self>;
 
@@ -57,6 +60,10 @@ macro_rules! numbers {
         }
 
         impl FromKey for $number {
+            fn key_type() -> String {
+                stringify!($number).to_owned()
+            }
+
             fn take_from(rest: &mut &[u8]) -> Option<$number> {
                 let (bytes, after) = rest.split_first_chunk()?;
                 *rest = after;
@@ -82,6 +89,10 @@ impl ToKey for [u8] {
 }
 
 impl FromKey for Vec<u8> {
+    fn key_type() -> String {
+        "Vec<u8>".to_owned()
+    }
+
     fn take_from(rest: &mut &[u8]) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         loop {
@@ -120,6 +131,10 @@ impl ToKey for String {
 }
 
 impl FromKey for String {
+    fn key_type() -> String {
+        "String".to_owned()
+    }
+
     fn take_from(rest: &mut &[u8]) -> Option<String> {
         String::from_utf8(Vec::take_from(rest)?).ok()
     }
@@ -140,6 +155,10 @@ macro_rules! tuples {
         }
 
         impl<$($part: FromKey),+> FromKey for ($($part,)+) {
+            fn key_type() -> String {
+                format!("({})", [$($part::key_type()),+].join(", "))
+            }
+
             fn take_from(rest: &mut &[u8]) -> Option<($($part,)+)> {
                 Some(($($part::take_from(rest)?,)+))
             }

@@ -83,6 +83,7 @@ pub use for_servers::*;
 pub use ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 pub use key::{FromKey, ToKey};
 pub use keyspaces::catalog::KeyspaceKind;
+pub use keyspaces::types::KeyspaceTypes;
 pub use log::{Effect, Operation};
 pub use options::{Compression, Create, Durability, Maintenance, Options, StoreAccess};
 pub use store::backup::{BackupReport, restore};

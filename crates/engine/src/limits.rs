@@ -28,6 +28,8 @@ pub const MAX_CONFIG_LENGTH: usize = 32 << 10;
 pub const MAX_KEYSPACES: usize = 65_000;
 /// Longest name of a keyspace, in bytes.
 pub const MAX_KEYSPACE_NAME_LENGTH: usize = 255;
+/// Longest name of the type of keys or values, in bytes.
+pub const MAX_TYPE_NAME_LENGTH: usize = 255;
 /// Length of the list of removed ranges in the manifest, in bytes, at which ranges are removed key by
 /// key (256 KiB).
 pub(crate) const MAX_REMOVED_RANGES_LENGTH: usize = 256 << 10;

@@ -38,7 +38,7 @@ pub const SEGMENT_VERSION: u32 = 1;
 /// Format version of checkpoints. Lower versions have the same layout.
 pub const CHECKPOINT_VERSION: u32 = 4;
 /// Format version of manifests. Lower versions have the same layout, and no flags.
-pub const MANIFEST_VERSION: u16 = 9;
+pub const MANIFEST_VERSION: u16 = 10;
 /// This version of the manifest implies the flag for compression.
 pub const COMPRESSED_MANIFEST_VERSION: u16 = 7;
 

@@ -10,16 +10,18 @@
 //! `removed` is a sequence: records of the keyspace up to it were removed when it was created,
 //! cleared or dropped. They may still be in the log. A dropped keyspace has no name, and none of
 //! its records is valid. The [`removed_ranges`](super::removed_ranges) follow the list, if a range
-//! was ever removed. An empty list that nothing follows is omitted.
+//! was ever removed. An empty list that nothing follows is omitted. If `kind` has its highest bit,
+//! the [`types`](super::types) follow the name.
 //!
 //! # Invariants
 //! - A number is used again only after no segment can have a record of the dropped keyspace.
 //! - Names are unique. The default keyspace has number 0, and is in the list only if it was cleared
-//!   or renamed.
+//!   or renamed, or got types.
 
 use std::collections::BTreeMap;
 
 use super::removed_ranges::{AllRemovedRanges, RemovedRanges, Span};
+use super::types::KeyspaceTypes;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::limits::{MAX_KEYSPACE_NAME_LENGTH, MAX_KEYSPACES, MAX_REMOVED_RANGES_LENGTH};
@@ -29,6 +31,7 @@ use crate::record::{u32_at, u64_at};
 pub const DEFAULT_NAME: &str = "default";
 
 const ENTRY_LENGTH: usize = 12;
+const HAS_TYPES: u8 = 0x80;
 
 /// The first number for a keyspace whose creator wants none. Servers want the lower ones for their
 /// databases, perhaps in a store that had keyspaces before.
@@ -67,6 +70,7 @@ pub struct CatalogEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     entries: BTreeMap<KeyspaceNumber, CatalogEntry>,
+    types: BTreeMap<KeyspaceNumber, KeyspaceTypes>,
     removed_ranges: AllRemovedRanges,
 }
 
@@ -97,6 +101,19 @@ impl Catalog {
             Some(entry) => entry.name.clone(),
             None => (number == KeyspaceNumber::DEFAULT).then(|| DEFAULT_NAME.to_owned()),
         }
+    }
+
+    pub fn types(&self, number: KeyspaceNumber) -> Option<KeyspaceTypes> {
+        self.types.get(&number).cloned()
+    }
+
+    pub fn set_types(&mut self, number: KeyspaceNumber, types: Option<KeyspaceTypes>) {
+        // Adds the default keyspace to the list.
+        self.entry(number);
+        match types {
+            Some(types) => self.types.insert(number, types),
+            None => self.types.remove(&number),
+        };
     }
 
     /// Adds a keyspace that has no records up to sequence `last`.
@@ -162,6 +179,7 @@ impl Catalog {
     pub fn mark_dropped(&mut self, number: KeyspaceNumber, last: Sequence) {
         let entry = self.entry(number);
         (entry.name, entry.removed) = (None, last);
+        self.types.remove(&number);
         self.removed_ranges.clear(number);
     }
 
@@ -198,9 +216,14 @@ impl Catalog {
         for (number, entry) in &self.entries {
             let name = entry.name.as_deref().unwrap_or_default();
             out.extend_from_slice(&number.0.to_le_bytes());
-            out.extend_from_slice(&[entry.kind as u8, name.len() as u8]);
+            let types = self.types.get(number);
+            let kind = entry.kind as u8 | types.map_or(0, |_| HAS_TYPES);
+            out.extend_from_slice(&[kind, name.len() as u8]);
             out.extend_from_slice(&entry.removed.0.to_le_bytes());
             out.extend_from_slice(name.as_bytes());
+            if let Some(types) = types {
+                types.encode(out);
+            }
         }
         if self.removals() > 0 {
             self.removed_ranges.encode(out);
@@ -217,19 +240,23 @@ impl Catalog {
             return Ok(Catalog::default());
         }
         let (count, mut rest) = bytes.split_at_checked(4).ok_or(SHORT)?;
-        let mut entries = BTreeMap::new();
+        let (mut entries, mut types) = (BTreeMap::new(), BTreeMap::new());
         for _ in 0..u32_at(count, 0) {
             let (fixed, after) = rest.split_at_checked(ENTRY_LENGTH).ok_or(SHORT)?;
             let (name, after) = after.split_at_checked(usize::from(fixed[3])).ok_or(SHORT)?;
             rest = after;
             let name =
                 std::str::from_utf8(name).map_err(|_| "the name of a keyspace is not text")?;
-            let kind = match fixed[2] {
+            let kind = match fixed[2] & !HAS_TYPES {
                 1 => KeyspaceKind::Hashed,
                 2 => KeyspaceKind::Ordered,
                 _ => return Err("the kind of a keyspace is not known"),
             };
             let number = KeyspaceNumber(u16::from_le_bytes([fixed[0], fixed[1]]));
+            if fixed[2] & HAS_TYPES != 0 {
+                let decoded = KeyspaceTypes::decode(&mut rest);
+                types.insert(number, decoded.ok_or("the types of a keyspace are malformed")?);
+            }
             let (name, removed) = ((!name.is_empty()).then(|| name.to_owned()), u64_at(fixed, 4));
             let entry = CatalogEntry { kind, name, removed: Sequence(removed) };
             if entries.insert(number, entry).is_some() {
@@ -240,7 +267,7 @@ impl Catalog {
             [] => AllRemovedRanges::default(),
             _ => AllRemovedRanges::decode(rest)?,
         };
-        Ok(Catalog { entries, removed_ranges })
+        Ok(Catalog { entries, types, removed_ranges })
     }
 }
 
@@ -261,6 +288,9 @@ mod tests {
         let one = create(&mut catalog, "one", 3);
         let number = Some(KeyspaceNumber(7));
         catalog.create("two", KeyspaceKind::Ordered, number, Sequence(4)).unwrap();
+        for number in [one, KeyspaceNumber(7)] {
+            catalog.set_types(number, KeyspaceTypes::new("u64", "User").ok());
+        }
         catalog.mark_dropped(one, Sequence(9));
         catalog.clear(KeyspaceNumber::DEFAULT, Sequence(10));
         let mut keyspaces = Vec::new();

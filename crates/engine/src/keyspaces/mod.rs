@@ -20,6 +20,7 @@ pub mod catalog;
 mod cold_records;
 pub mod key_index;
 pub mod removed_ranges;
+pub mod types;
 
 use std::collections::BTreeMap;
 use std::ptr;

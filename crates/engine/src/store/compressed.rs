@@ -19,7 +19,7 @@ const MAX_RATIO: usize = 255;
 /// # use aryavarth::{Compressed, Keyspace, KvStore, TypedKeyspace};
 /// # let store = KvStore::in_memory()?;
 /// let pages = store.keyspace("pages", Keyspace::ordered())?;
-/// let pages: TypedKeyspace<String, Compressed<String>> = TypedKeyspace::new(pages);
+/// let pages: TypedKeyspace<String, Compressed<String>> = TypedKeyspace::new(pages)?;
 /// let page = Compressed("<p>again</p>".repeat(1000));
 /// pages.set("index", &page)?;
 /// assert_eq!(pages.get("index")?, Some(page));
@@ -29,6 +29,10 @@ const MAX_RATIO: usize = 255;
 pub struct Compressed<T>(pub T);
 
 impl<T: StoredValue> StoredValue for Compressed<T> {
+    fn value_type() -> String {
+        format!("Compressed<{}>", T::value_type())
+    }
+
     fn to_value(&self) -> Vec<u8> {
         let bytes = self.0.to_value();
         let block = lz4_flex::block::compress(&bytes);

@@ -15,6 +15,7 @@ use crate::ids::{KeyspaceNumber, Sequence};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::{CatalogEntry, KeyspaceKind};
 use crate::keyspaces::removed_ranges::Span;
+use crate::keyspaces::types::KeyspaceTypes;
 use crate::log::keys::LogKeys;
 use crate::log::{Appender, Segments};
 use crate::ordered::Tree;
@@ -36,7 +37,7 @@ pub fn lacks_keyspace(segments: &Segments, name: &str) -> bool {
 }
 
 impl KeyspaceChange<'_> {
-    /// Begins a change that only adds keyspaces.
+    /// Begins a change that only adds keyspaces, or records their types.
     pub fn adding(core: &Core) -> Result<KeyspaceChange<'_>> {
         core.contents.check_writable()?;
         let appender = core.syncer.sync_and_hold()?;
@@ -84,6 +85,14 @@ impl KeyspaceChange<'_> {
             self.contents.keyspaces.add(number, &CatalogEntry { kind, name: None, removed: last });
         }
         Ok(())
+    }
+
+    pub fn set_types(self, number: KeyspaceNumber, types: Option<KeyspaceTypes>) -> Result<()> {
+        self.contents.keyspace(number, &pin())?;
+        self.contents.segments.change_keyspaces(|catalog| {
+            catalog.set_types(number, types);
+            Ok(())
+        })
     }
 
     pub fn clear(mut self, keyspace: &KeyspaceState) -> Result<()> {

@@ -1,94 +1,40 @@
 //! Keyspaces whose keys and values have Rust types.
 
+mod recorded;
+mod value;
+
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 
+pub use self::value::StoredValue;
 use crate::error::{Error, Result};
 use crate::key::{FromKey, ToKey};
+use crate::keyspaces::types::KeyspaceTypes;
 use crate::store::iterate::Iter;
 use crate::store::snapshot::Snapshot;
 use crate::store::transaction::Transaction;
 use crate::store::{Entry, Keyspace};
 
-/// A type whose values a [`TypedKeyspace`] can store, for example with `serde`:
-///
-/// ```
-/// # use aryavarth::StoredValue;
-/// #[derive(serde::Serialize, serde::Deserialize)]
-/// struct User {
-///     name: String,
-/// }
-///
-/// impl StoredValue for User {
-///     fn to_value(&self) -> Vec<u8> {
-///         serde_json::to_vec(self).expect("JSON has all these types")
-///     }
-///
-///     fn from_value(value: &[u8]) -> Option<User> {
-///         serde_json::from_slice(value).ok()
-///     }
-/// }
-/// ```
-pub trait StoredValue: Sized {
-    /// The bytes to store.
-    fn to_value(&self) -> Vec<u8>;
-
-    /// The value with these bytes. `None` if no value of this type has them.
-    fn from_value(value: &[u8]) -> Option<Self>;
-}
-
-impl StoredValue for Vec<u8> {
-    fn to_value(&self) -> Vec<u8> {
-        self.clone()
-    }
-
-    fn from_value(value: &[u8]) -> Option<Vec<u8>> {
-        Some(value.to_vec())
-    }
-}
-
-impl StoredValue for String {
-    fn to_value(&self) -> Vec<u8> {
-        self.as_bytes().to_vec()
-    }
-
-    fn from_value(value: &[u8]) -> Option<String> {
-        str::from_utf8(value).ok().map(str::to_owned)
-    }
-}
-
-/// A keyspace with keys of type `K` and values of type `V`. It is only a view: the store does not know
-/// the types, and always has to be used with the same ones.
+/// A keyspace with keys of type `K` and values of type `V`. The store records the names of the
+/// types, and refuses to open the keyspace with others.
 ///
 /// For the other methods of a [`Keyspace`], use [`untyped`](TypedKeyspace::untyped). They need keys from
 /// [`ToKey::to_key`]: `"john".to_key()` has other bytes than `"john"`.
 ///
 /// ```
-/// # use aryavarth::{Keyspace, KvStore, StoredValue, TypedKeyspace};
+/// # use aryavarth::{Keyspace, KvStore, TypedKeyspace};
 /// # let store = KvStore::in_memory()?;
-/// struct Celsius(f64);
-///
-/// impl StoredValue for Celsius {
-///     fn to_value(&self) -> Vec<u8> {
-///         self.0.to_le_bytes().to_vec()
-///     }
-///
-///     fn from_value(value: &[u8]) -> Option<Celsius> {
-///         Some(Celsius(f64::from_le_bytes(value.try_into().ok()?)))
-///     }
-/// }
-///
 /// // By place and hour.
 /// let measured = store.keyspace("measured", Keyspace::ordered())?;
-/// let measured: TypedKeyspace<(String, u32), Celsius> = TypedKeyspace::new(measured);
-/// measured.set(&("Pune".to_owned(), 7), &Celsius(21.5))?;
-/// measured.set(&("Pune".to_owned(), 12), &Celsius(29.0))?;
+/// let measured: TypedKeyspace<(String, u32), f64> = TypedKeyspace::new(measured)?;
+/// measured.set(&("Pune".to_owned(), 7), &21.5)?;
+/// measured.set(&("Pune".to_owned(), 12), &29.0)?;
 ///
 /// let morning = ("Pune".to_owned(), 0)..("Pune".to_owned(), 12);
 /// for entry in measured.range(morning) {
-///     let ((place, hour), Celsius(degrees)) = entry?;
+///     let ((place, hour), degrees) = entry?;
 ///     assert_eq!((&*place, hour, degrees), ("Pune", 7, 21.5));
 /// }
 /// # Ok::<(), aryavarth::Error>(())
@@ -116,9 +62,13 @@ impl<K, V> fmt::Debug for TypedKeyspace<K, V> {
 
 /// In all methods, the key can also be a borrowed form of `K`, such as `str` for [`String`].
 impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
-    /// A view of `keyspace` with these types.
-    pub fn new(keyspace: Keyspace) -> TypedKeyspace<K, V> {
-        TypedKeyspace { keyspace, types: PhantomData }
+    /// Opens `keyspace` with these types. The first call [records](Keyspace::require_types) them.
+    ///
+    /// # Errors
+    /// [`Error::KeyspaceTypes`] if it has others, and as [`Keyspace::require_types`].
+    pub fn new(keyspace: Keyspace) -> Result<TypedKeyspace<K, V>> {
+        keyspace.require_types(KeyspaceTypes::new(&K::key_type(), &V::value_type())?)?;
+        Ok(TypedKeyspace { keyspace, types: PhantomData })
     }
 
     /// The keyspace, whose methods take and return bytes: see [`ToKey`] and [`StoredValue`].
@@ -211,9 +161,48 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         &self,
         range: R,
     ) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + use<K, V, R> {
-        let bounds = (range.start_bound().map(K::to_key), range.end_bound().map(K::to_key));
-        self.keyspace.range(bounds).map(typed)
+        self.keyspace.range(bounds(&range)).map(typed)
     }
+
+    /// Iterates over all entries of a snapshot.
+    pub fn iter_at(&self, snapshot: &Snapshot) -> impl Iterator<Item = Result<(K, V)>> + use<K, V> {
+        snapshot.iter(&self.keyspace).map(typed)
+    }
+
+    /// Iterates over the entries in a range of a snapshot.
+    pub fn range_at<R: RangeBounds<K>>(
+        &self,
+        snapshot: &Snapshot,
+        range: R,
+    ) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + use<K, V, R> {
+        snapshot.range(&self.keyspace, bounds(&range)).map(typed)
+    }
+
+    /// Iterates over all entries in a transaction, as [`Transaction::iter_prefix`].
+    pub fn iter_in(
+        &self,
+        tx: &mut Transaction,
+    ) -> Result<impl Iterator<Item = Result<(K, V)>> + use<K, V>> {
+        Ok(tx.iter_prefix(&self.keyspace, "")?.map(typed_pair))
+    }
+
+    /// Iterates over the entries in a range, as [`Transaction::range`].
+    pub fn range_in<R: RangeBounds<K>>(
+        &self,
+        tx: &mut Transaction,
+        range: R,
+    ) -> Result<impl DoubleEndedIterator<Item = Result<(K, V)>> + use<K, V, R>> {
+        Ok(tx.range(&self.keyspace, bounds(&range))?.map(typed_pair))
+    }
+
+    /// Removes the keys in a range, as [`Transaction::remove_range`]. Returns their number.
+    pub fn remove_range_in(&self, tx: &mut Transaction, range: impl RangeBounds<K>) -> Result<u64> {
+        tx.remove_range(&self.keyspace, bounds(&range))
+    }
+}
+
+fn bounds<K: ToKey>(range: &impl RangeBounds<K>) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+    (range.start_bound().map(K::to_key), range.end_bound().map(K::to_key))
 }
 
 fn typed_value<V: StoredValue>(value: Option<Vec<u8>>, key: Vec<u8>) -> Result<Option<V>> {
@@ -221,6 +210,10 @@ fn typed_value<V: StoredValue>(value: Option<Vec<u8>>, key: Vec<u8>) -> Result<O
 }
 
 fn typed<K: FromKey, V: StoredValue>(entry: Result<Entry>) -> Result<(K, V)> {
-    let Entry { key, value, .. } = entry?;
+    typed_pair(entry.map(|entry| (entry.key, entry.value)))
+}
+
+fn typed_pair<K: FromKey, V: StoredValue>(pair: Result<(Vec<u8>, Vec<u8>)>) -> Result<(K, V)> {
+    let (key, value) = pair?;
     K::from_key(&key).zip(V::from_value(&value)).ok_or(Error::WrongType { key })
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aryavarth::{
     Compressed, Compression, Entry, Error, Keyspace, KvStore, Options, SetOptions, StoredValue,
-    ValueTag, WriteBatch,
+    TypedKeyspace, ValueTag, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -159,7 +159,7 @@ fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
 // --- versions of the manifest ---
 
 /// The version that this build writes.
-const NEWEST: u8 = 9;
+const NEWEST: u8 = 10;
 
 fn line(entry: &Entry) -> String {
     let expiry = entry.expires_at.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
@@ -174,6 +174,7 @@ fn lines(store: &KvStore) -> String {
     for info in store.keyspaces() {
         let keyspace = store.keyspace(&info.name, info.kind).unwrap();
         text += &format!("keyspace {} {}\n", info.name, info.kind);
+        text.extend(keyspace.types().map(|types| format!("types {types}\n")));
         text.extend(keyspace.export().unwrap().map(|entry| line(&entry.unwrap())));
     }
     text
@@ -266,6 +267,9 @@ fn make_fixture() {
         events.set((number % 20).to_string(), number.to_string()).unwrap();
         users.set(format!("user {}", number % 9), number.to_string()).unwrap();
     };
+    let scores = store.keyspace("scores", Keyspace::ordered()).unwrap();
+    let scores = TypedKeyspace::<(String, u32), i64>::new(scores).unwrap();
+    scores.set(&("ann".to_owned(), 7), &-2).unwrap();
     (0..40).for_each(write);
     users.clear().unwrap();
     store.compact().unwrap();

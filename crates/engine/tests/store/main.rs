@@ -29,4 +29,5 @@ mod short_visits;
 mod snapshots;
 mod tags;
 mod transactions;
+mod types;
 mod whole_batches;

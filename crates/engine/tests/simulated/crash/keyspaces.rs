@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
-use aryavarth::{Durability, Keyspace, KvStore, Result, WriteBatch};
+use aryavarth::{Durability, Keyspace, KeyspaceTypes, KvStore, Result, WriteBatch};
 
 use super::every_call::{changes_disk, plans};
 use super::new_disk;
@@ -13,6 +13,9 @@ use crate::common::{Context, STORE, observe, options};
 
 /// The keys with their values, by keyspace. Has no empty keyspaces.
 type Contents = BTreeMap<String, BTreeMap<String, String>>;
+
+/// The entry of [`Contents`] that has the recorded type of the keys.
+const TYPE: &str = "(type)";
 
 /// The last write is torn at every multiple of this many bytes.
 const TEAR_STEP: usize = 29;
@@ -30,11 +33,16 @@ enum Step {
     RemovePrefix(&'static str),
     Drop(&'static str),
     Swap(&'static str, &'static str),
+    /// Records the type of the keys.
+    Type(&'static str, &'static str),
+    ForgetType(&'static str),
     Compact,
     Checkpoint,
 }
 
-use Step::{Checkpoint, Clear, Compact, Drop, Grow, Move, RemovePrefix, Set, Swap};
+use Step::{
+    Checkpoint, Clear, Compact, Drop, ForgetType, Grow, Move, RemovePrefix, Set, Swap, Type,
+};
 
 const CHANGES_OF_KEYSPACES: &[Step] = &[
     Set("default", "a", 10),
@@ -64,6 +72,21 @@ const CHANGES_OF_KEYSPACES: &[Step] = &[
     Compact,
     Set("two", "c", 10),
     Move("c", "two", "default"),
+];
+
+const RECORDED_TYPES: &[Step] = &[
+    Type("one", "u64"),
+    Set("one", "a", 900),
+    Set("default", "a", 10),
+    Type("default", "String"),
+    Type("two", "i64"),
+    Clear("one"),
+    Checkpoint,
+    Swap("one", "two"),
+    Compact,
+    ForgetType("default"),
+    Drop("two"),
+    Type("two", "u8"),
 ];
 
 /// Three keys or more are removed through the manifest, fewer with a batch.
@@ -161,7 +184,15 @@ impl Step {
                 let keys = contents.entry("two".to_owned()).or_default();
                 keys.extend(fields(name).map(|key| (key, value(FIELD))));
             }
-            Clear(keyspace) | Drop(keyspace) => _ = contents.remove(keyspace),
+            Type(keyspace, name) => {
+                let keys = contents.entry(keyspace.to_owned()).or_default();
+                keys.insert(TYPE.to_owned(), name.to_owned());
+            }
+            ForgetType(keyspace) => _ = contents.get_mut(keyspace).unwrap().remove(TYPE),
+            Clear(keyspace) => {
+                contents.entry(keyspace.to_owned()).or_default().retain(|key, _| key == TYPE)
+            }
+            Drop(keyspace) => _ = contents.remove(keyspace),
             RemovePrefix(prefix) => {
                 contents.get_mut("two").unwrap().retain(|key, _| !key.starts_with(prefix));
             }
@@ -197,6 +228,8 @@ impl Step {
                 fields(name).for_each(|key| _ = batch.set(key, value(FIELD)));
                 keyspace("two")?.write(&batch).map(drop)
             }
+            Type(name, key) => keyspace(name)?.require_types(KeyspaceTypes::new(key, "()")?),
+            ForgetType(name) => keyspace(name)?.forget_types(),
             Clear(name) => keyspace(name)?.clear(),
             RemovePrefix(prefix) => keyspace("two")?.remove_prefix(prefix).map(drop),
             Drop(name) => store.drop_keyspace(name).map(drop),
@@ -229,8 +262,9 @@ fn contents(store: &KvStore) -> Contents {
     for info in store.keyspaces() {
         let keyspace = store.keyspace(&info.name, info.kind).unwrap();
         let entries = keyspace.iter().map(|entry| entry.unwrap());
-        let keys: BTreeMap<_, _> = entries.map(|it| (text(it.key), text(it.value))).collect();
+        let mut keys: BTreeMap<_, _> = entries.map(|it| (text(it.key), text(it.value))).collect();
         assert_eq!(keys.len() as u64, info.len);
+        keys.extend(keyspace.types().map(|types| (TYPE.to_owned(), types.key().to_owned())));
         contents.insert(info.name, keys);
     }
     contents.retain(|_, keys| !keys.is_empty());
@@ -264,6 +298,11 @@ fn recover(image: &SimDisk) -> Contents {
 #[test]
 fn changes_of_keyspaces_happen_as_a_whole_or_not_at_all() {
     crash_at_every_call(CHANGES_OF_KEYSPACES);
+}
+
+#[test]
+fn types_are_recorded_as_a_whole_or_not_at_all() {
+    crash_at_every_call(RECORDED_TYPES);
 }
 
 #[test]

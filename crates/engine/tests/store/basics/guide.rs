@@ -107,6 +107,10 @@ struct User {
 }
 
 impl StoredValue for User {
+    fn value_type() -> String {
+        "User".to_owned()
+    }
+
     fn to_value(&self) -> Vec<u8> {
         vec![self.visits]
     }
@@ -121,7 +125,7 @@ impl StoredValue for User {
 fn typed_keyspaces() -> Result<()> {
     let store = KvStore::in_memory()?;
     let users = store.keyspace("users", Keyspace::ordered())?;
-    let users: TypedKeyspace<String, User> = TypedKeyspace::new(users);
+    let users: TypedKeyspace<String, User> = TypedKeyspace::new(users)?;
     users.set("john", &User { visits: 1 })?;
     let john = users.get("john")?;
     store.transaction(|tx| users.set_in(tx, "mary", &User { visits: 1 }))?;
