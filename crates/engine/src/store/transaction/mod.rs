@@ -35,6 +35,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis};
 use crate::keyspaces::removed_ranges::Span;
 use crate::log::in_flight::{AllInFlight, InFlight};
+use crate::record::Record;
 use crate::store::iterate::Iter;
 use crate::store::ordered::{KeyRange, Owned, Range};
 use crate::store::snapshot::Snapshot;
@@ -273,11 +274,16 @@ impl Transaction {
         key: &[u8],
     ) -> Result<Option<(Sequence, Vec<u8>)>> {
         let (core, number) = (keyspace.core(), keyspace.number());
-        let removal = core.log_end.lock().in_flight.get(number, key);
-        let removal = removal.filter(|newest| newest.location.is_none());
-        let found = empty_if_dropped(core.writer.newest_entry(&keyspace.state, key))?;
+        let in_flight = core.log_end.lock().in_flight.get(number, key);
+        let copy = |record: &Record<'_>| (record.sequence, record.value.to_vec());
+        let found = match in_flight {
+            Some(_) => empty_if_dropped(core.writer.read_newest(number, key, copy))?,
+            // So the index has all writes to the key up to `last`.
+            None => core.contents.read(&keyspace.state, key, copy)?,
+        };
+        let removal = in_flight.filter(|newest| newest.location.is_none());
         let is_newer = match (&found, removal) {
-            (Some(entry), _) => entry.version > self.last,
+            (Some((version, _)), _) => *version > self.last,
             (None, Some(removal)) => removal.sequence > self.last,
             // It has expired, or was removed since. A write in flight may have expired, too.
             (None, None) if self.snapshot.contains(keyspace, key)? => {
@@ -288,7 +294,7 @@ impl Transaction {
         if is_newer {
             return self.conflict(self.source);
         }
-        Ok(found.map(|entry| (entry.version, entry.value)))
+        Ok(found)
     }
 
     /// The entry that a write in flight gives its key.
