@@ -22,7 +22,7 @@ def names(part, ours):
 
 def ratio(part, row, name, peer=None):
     """To `peer`, or else to the best peer of the row. `None` if a figure is missing or 0."""
-    candidates = [row["runs"][it] for it in ([peer] if peer else names(part, ours=False))]
+    candidates = [row["runs"][it] for it in ([peer] if peer else names(part, ours=False)) if it in row["runs"]]
     own = row["runs"].get(name)
     if not own or not candidates:
         return None

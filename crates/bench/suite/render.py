@@ -60,13 +60,12 @@ def origin(part):
     )
 
 
-def table(part):
+def figures(part, compared=(None,)):
+    """With a ratio to each peer in `compared`, where `None` is the best one of the row."""
     everyone = [it["name"] for it in part["contestants"]]
     peers = names(part, ours=False)
     ours = names(part, ours=True) if peers else []
-    # Beside a peer without a memory limit, the best peer would hide the comparison under the same limit.
-    each_peer = part["run"]["part"] == "limited"
-    ratios = [(name, peer) for name in ours for peer in (peers if each_peer else [None])]
+    ratios = [(name, peer) for name in ours for peer in compared]
     titles = [f"ratio to {peer}" if peer else "ratio" + name.removeprefix("Aryavarth") for name, peer in ratios]
 
     def cell(row, name):
@@ -76,12 +75,18 @@ def table(part):
         [row["label"], *(cell(row, name) for name in everyone), *(ratio_cell(ratio(part, row, *it)) for it in ratios)]
         for row in part["rows"].values()
     ]
+    return grid(["", *everyone, *titles], rows, 1)
+
+
+def table(part):
+    # Beside a peer without a memory limit, the best peer would hide the comparison under the same limit.
+    compared = names(part, ours=False) if part["run"]["part"] == "limited" else [None]
     settings = {}
     for it in part["contestants"]:
         settings.setdefault((it["durability"], it["memory"]), []).append(it["name"])
     legend = grid(["", "durability", "memory"], [["; ".join(who), *setting] for setting, who in settings.items()], 3)
     versions = ", ".join(part["versions"]) + ". " if part["versions"] else ""
-    return "\n\n".join([grid(["", *everyone, *titles], rows, 1), legend, paragraph(f"{part['setup']} {versions}{origin(part)}")])
+    return "\n\n".join([figures(part, compared), legend, paragraph(f"{part['setup']} {versions}{origin(part)}")])
 
 
 def swap(part):

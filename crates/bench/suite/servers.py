@@ -2,6 +2,7 @@
 
 import contextlib
 import csv
+import os
 import shlex
 import shutil
 import signal
@@ -21,11 +22,15 @@ class Setup(Contestant):
     # A property of `Tools`.
     program: str = ""
     options: str = ""
+    # A property of `Tools`, if Redis loads a module.
+    module: str = ""
 
     def but(self, durability, options):
         return replace(self, durability=durability, options=options)
 
 
+# The user and the group that own no files.
+UNPRIVILEGED = 65534
 SYNCED = "syncs before each reply"
 EACH_SECOND = "logs each write, syncs each second"
 SNAPSHOTS = "default: no log, only a snapshot after 1 to 60 minutes"
@@ -75,13 +80,15 @@ class Server:
         self.workspace.kill(self.process)
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def start(self):
+    def start(self, timeout=120):
         """Returns when the server reads keys."""
         own = {"aryavarth": ["--admin-address", f"127.0.0.1:{free_port()}"], "kvrocks": ["--log-dir", "stdout"]}
         arguments = [getattr(self.workspace.tools, self.setup.program), *own.get(self.setup.program, [])]
         arguments += ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.directory, *shlex.split(self.setup.options)]
+        if self.setup.module:
+            arguments = [*self.without_privileges(), *arguments, "--loadmodule", getattr(self.workspace.tools, self.setup.module)]
         self.process = self.workspace.start_server(arguments, log=self.directory.with_suffix(".log"))
-        deadline = time.monotonic() + 120
+        deadline = time.monotonic() + timeout
         # `wait_for` polls too rarely to time a start.
         while self.process.poll() is None and time.monotonic() < deadline:
             with contextlib.suppress(OSError, Failed), self.connect() as client:
@@ -89,6 +96,13 @@ class Server:
                     return
             time.sleep(0.005)
         fail(f"{self.setup.name} does not start; {self.process.report()}")
+
+    def without_privileges(self):
+        """The start of a command that loads a third party's copy of a module."""
+        if os.geteuid():
+            return []
+        os.chown(self.directory, UNPRIVILEGED, UNPRIVILEGED)
+        return f"setpriv --reuid {UNPRIVILEGED} --regid {UNPRIVILEGED} --clear-groups --no-new-privs --pdeathsig keep".split()
 
     def connect(self):
         return Connection(self.port)
