@@ -45,10 +45,11 @@ def field(path, name):
 
 
 class Container:
-    """A port, a directory for data, and limits, which all outlast restarts of the server."""
+    """Ports, a directory for data, and limits, which all outlast restarts of the server."""
 
     def __init__(self, directory, limit_mb):
-        self.directory, self.port, self.process = Path(directory), free_port(), None
+        self.directory, self.process = Path(directory), None
+        self.port, self.admin_port, self.peer_port, self.sentinel_port = (free_port() for _ in range(4))
         self.directory.mkdir()
         try:
             self.memory, self.io = create_groups()

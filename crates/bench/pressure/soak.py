@@ -3,8 +3,6 @@
 
 import argparse
 import contextlib
-import csv
-import json
 import re
 import shlex
 import shutil
@@ -16,99 +14,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import plot
-from container import Container, Failed, free_port, wait_for
-from generator import Generator
-from processes import Process  # `container` adds its folder to the path
-
-CHARTS = [["requests_per_second"], ["p99_ms"], ["memory_mb", "heap_mb"], ["disk_mb"]]
-COLUMNS = ["seconds", "work", *(column for chart in CHARTS for column in chart), "errors", "missing", "oom_kills"]
-# For one step: a fill, a start, a backup, or catching up.
-TIMEOUT = 4 * 3600
-# A follower that lacks fewer entries has caught up.
-MAX_LAG = 100
-
-
-class Run:
-    """The servers of a run, and its samples. A sample has the highest memory and disk size of all servers."""
-
-    def __init__(self, options, scratch, nodes, output):
-        self.options, self.scratch, self.nodes, self.output = options, scratch, nodes, output
-        self.generator = Generator(scratch, options.value_bytes)
-        self.start, self.samples, self.events = time.monotonic(), [], []
-        self.table = csv.DictWriter(output, COLUMNS)
-        self.table.writeheader()
-        # The arguments of each node that must be alive.
-        self.running = {}
-
-    def seconds(self):
-        return round(time.monotonic() - self.start, 1)
-
-    def note(self, event, detail=""):
-        # Only the first start of the mixed load is an event.
-        if event != "soak" or all(name != event for _, name in self.events):
-            self.events.append((self.seconds(), event))
-        print(f"{self.seconds():8.1f} s  {event}{detail and ': '}{detail}", flush=True)
-
-    def spawn(self, node, arguments=()):
-        place = ["--dir", node.directory, "--addr", f"127.0.0.1:{node.port}", "--admin-address", ""]
-        node.spawn([self.options.programs / "aryavarth-server", *place, *arguments, *self.options.server_options])
-        self.running[node] = arguments
-
-    def stop(self, node, how):
-        """Returns the arguments for the next start."""
-        self.check_memory()
-        arguments = self.running.pop(node)
-        node.process.stop(how, TIMEOUT)
-        if how == signal.SIGTERM and node.process.returncode:
-            raise Failed(f"the graceful shutdown failed: {node.process.report()}")
-        return arguments
-
-    def command_line(self, node, *arguments):
-        log = self.scratch / "command.log"
-        log.write_text("")
-        return Process([self.options.programs / "aryavarth", "--addr", f"127.0.0.1:{node.port}", *arguments], log)
-
-    def check_memory(self):
-        for node in self.nodes:
-            if node.oom_kills():
-                raise Failed(f"{node.directory.name} was killed for memory: {node.process.report()}")
-
-    def sample(self, work, report=None):
-        """Without a report, no requests were sent."""
-        sample = dict.fromkeys(COLUMNS, 0) | {"seconds": self.seconds(), "work": work}
-        for figure in (Container.memory_mb, Container.heap_mb, Container.disk_mb, Container.oom_kills):
-            sample[figure.__name__] = max(map(figure, self.nodes))
-        if report:
-            sample |= {"requests_per_second": report.rate, "p99_ms": report.p99_ms}
-            sample |= {"errors": report.errors, "missing": report.missing}
-        self.samples.append(sample)
-        self.table.writerow(sample)
-        self.output.flush()
-
-    def load(self, node, work, seconds=None, extra=()):
-        """Without `seconds`, the work is one request for each key, in pipelines. Returns the requests a second."""
-        shape = (50, 1, seconds) if seconds else (8, 32, TIMEOUT)
-        options = ["-i", self.options.interval, "-r", self.options.rate if seconds else 0, *extra]
-        start, requests = time.monotonic(), 0
-        self.note(work)
-        for report in self.generator.reports(node.port, work, self.options.keys, *shape, options):
-            self.sample(work, report)
-            self.check_memory()
-            requests += report.requests
-            if report.missing or (report.errors and work != "soak"):
-                raise Failed(f"{work}: {report.missing:.0f} keys are missing, {report.errors:.0f} requests failed")
-        rate = requests / (time.monotonic() - start)
-        print(f"{'':12}{work}: {rate:,.0f} requests/s", flush=True)
-        return rate
-
-    def finish(self):
-        if not self.samples:
-            return
-        self.options.out.with_suffix(".svg").write_text(plot.draw(self.samples, CHARTS, self.events))
-        for column in ("p99_ms", "memory_mb", "heap_mb", "disk_mb", "oom_kills"):
-            print(f"highest {column}: {max(sample[column] for sample in self.samples):,}")
-        print(f"error replies: {sum(sample['errors'] for sample in self.samples):,.0f}")
+from container import Container, Failed, wait_for
+from long_run import TIMEOUT, Run
+from nodes import await_health, found_replicated_server, leader_of
+from scenarios import rolling_restart
 
 
 def many_keys(run):
@@ -135,48 +44,6 @@ def many_keys(run):
         run.load(node, "get-uniform", options.seconds)
     if options.read_all:
         run.load(node, "get-all")
-
-
-def leader_of(run):
-    def find():
-        run.check_memory()
-        for node in list(run.running):
-            with contextlib.suppress(OSError):
-                if node.ask("ROLE")[0] == "master":
-                    return node
-        return None
-
-    return wait_for("a leader", find)
-
-
-def found_replicated_server(run):
-    secret = run.scratch / "secret"
-    secret.write_text("the secret of all nodes")
-    peers = [f"127.0.0.1:{free_port()}" for _ in run.nodes]
-    shared = ["--replicated", "--cluster-secret-file", secret, "--join", ",".join(peers)]
-    for node, peer in zip(run.nodes, peers):
-        run.spawn(node, [*shared, "--peer-addr", peer])
-    processes = [node.process for node in run.nodes]
-    wait_for("a new cluster", lambda: run.command_line(run.nodes[0], "cluster", "init").wait() == 0, *processes)
-    for node in run.nodes:
-        await_health(run, node)
-    # Otherwise the cluster chooses a leader a little later, which closes all connections.
-    wait_for("a fixed leader", lambda: run.command_line(run.nodes[0], "cluster", "transfer", 1).wait() == 0, *processes)
-    await_health(run, run.nodes[0])
-
-
-def await_health(run, node):
-    """Waits until no replica moves or lags. A read cannot show a lag, as a node that lags forwards it to the leader."""
-
-    def is_healthy():
-        time.sleep(0.25)
-        status = run.command_line(node, "--json", "cluster", "status")
-        if status.wait():
-            return False
-        cluster = json.loads(status.log.read_text())
-        return cluster["moves"] == 0 and all(lag < MAX_LAG for shard in cluster["shards"] for lag in shard["lag"].values())
-
-    wait_for("a healthy cluster", is_healthy, node.process, timeout=TIMEOUT)
 
 
 def operate(run, start):
@@ -353,6 +220,20 @@ def full_sync_of_redis(run):
         time_under_load(run, "full sync of Redis", primary, sync)
 
 
+def add_scenario(scenarios, name, scenario, nodes, limit):
+    """Returns the function that adds an option."""
+    own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    own.set_defaults(scenario=scenario, nodes=nodes)
+    add = own.add_argument
+    add("programs", type=Path, help="the folder with aryavarth and aryavarth-server")
+    add("--limit", type=int, default=limit, metavar="MB", help="memory of each server")
+    add("--interval", type=float, default=5, metavar="S", help="time between samples")
+    add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
+    add("--dir", help="where the data goes, instead of the temporary directory")
+    add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
+    return add
+
+
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
     scenarios = parser.add_subparsers(required=True)
@@ -364,19 +245,11 @@ def parse_options():
         ("catch-up", catch_up, 3, 600_000, 0, 256, 30, "the follower's absence"),
         ("tiny-writes", tiny_writes, 3, 10_000, 10_000, 256, 10, "the pause in which logs are purged"),
     ]:
-        own = scenarios.add_parser(name, help=scenario.__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-        own.set_defaults(scenario=scenario, nodes=nodes)
-        add = own.add_argument
-        add("programs", type=Path, help="the folder with aryavarth and aryavarth-server")
+        add = add_scenario(scenarios, name, scenario, nodes, limit)
         add("--keys", type=int, default=keys, help="number of keys")
         add("--value-bytes", type=int, default=value_bytes, help="length of values; 0 for about 500 bytes")
-        add("--limit", type=int, default=limit, metavar="MB", help="memory of each server")
         add("--seconds", type=float, default=seconds, help=f"duration of {of_what}")
         add("--rate", type=int, default=0, help="cap of requests a second, except in fills and checks; 0 for none")
-        add("--interval", type=float, default=5, metavar="S", help="time between samples")
-        add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
-        add("--dir", help="where the data goes, instead of the temporary directory")
-        add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
         if scenario in (slow_disks, slow_followers):
             add("--iops", type=int, default=500, help="reads a second of each slow server")
         if scenario is many_keys:
@@ -385,11 +258,14 @@ def parse_options():
             add("--writes", type=int, default=12_000, help="number of missed writes")
         if scenario is catch_up:
             add("--redis", metavar="PROGRAM", help="also times a full sync of this redis-server")
+    rolling_restart.add_options(add_scenario(scenarios, "search", rolling_restart.scenario, 3, 256))
     return parser.parse_args()
 
 
 def main():
     options = parse_options()
+    # So that the control groups are removed.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with contextlib.ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.dir)))
         nodes = [stack.enter_context(Container(scratch / f"node-{it}", options.limit)) for it in range(options.nodes)]

@@ -1,0 +1,14 @@
+# Steps with a replicated server whose nodes have 256 MB each: see crates/bench/pressure/README.md.
+
+# under_pressure SCENARIO [OPTION…]: its samples and their plot stay beside the logs.
+under_pressure() {
+    need_programs python3
+    [[ $(id -u) == 0 && -w /sys/fs/cgroup ]] || cannot_run "this user may not create control groups"
+    build_optimised
+    # The temporary directory may be in memory.
+    crates/bench/pressure/soak.py "$1" "$TARGET/release" --dir "$TARGET" --out "$LOGS/$1" "${@:2}"
+}
+
+million_documents() {
+    under_pressure search
+}

@@ -1,0 +1,1 @@
+"""The runs of soak.py that check the answers of searches."""
