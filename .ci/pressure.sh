@@ -12,3 +12,8 @@ under_pressure() {
 million_documents() {
     under_pressure search
 }
+
+jobs_under_faults() {
+    need_bullmq
+    NODE_PATH=$ROOT/applications/target/node/node_modules under_pressure faults --seconds "${SOAK_SECONDS:-3600}"
+}

@@ -1,6 +1,7 @@
 """The servers of a long run, and its samples."""
 
 import csv
+import shutil
 import signal
 import time
 from functools import cached_property
@@ -93,6 +94,8 @@ class Run:
         return rate
 
     def finish(self):
+        for log in self.scratch.glob("*.log"):
+            shutil.copy(log, f"{self.options.out}.{log.name}")
         if not self.samples:
             return
         self.options.out.with_suffix(".svg").write_text(plot.draw(self.samples, CHARTS, self.events))

@@ -17,7 +17,7 @@ from pathlib import Path
 from container import Container, Failed, wait_for
 from long_run import TIMEOUT, Run
 from nodes import await_health, found_replicated_server, leader_of
-from scenarios import rolling_restart
+from scenarios import faults, rolling_restart
 
 
 def many_keys(run):
@@ -230,7 +230,7 @@ def add_scenario(scenarios, name, scenario, nodes, limit):
     add("--interval", type=float, default=5, metavar="S", help="time between samples")
     add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="more options of the servers")
     add("--dir", help="where the data goes, instead of the temporary directory")
-    add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv and NAME.svg")
+    add("--out", type=Path, default=name, metavar="NAME", help="writes NAME.csv, NAME.svg and NAME.*.log")
     return add
 
 
@@ -259,6 +259,7 @@ def parse_options():
         if scenario is catch_up:
             add("--redis", metavar="PROGRAM", help="also times a full sync of this redis-server")
     rolling_restart.add_options(add_scenario(scenarios, "search", rolling_restart.scenario, 3, 256))
+    faults.add_options(add_scenario(scenarios, "faults", faults.scenario, 3, 256))
     return parser.parse_args()
 
 
