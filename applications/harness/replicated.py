@@ -87,7 +87,7 @@ class Aryavarth(Replicated):
 class Redis(Replicated):
     """With a sync for every write, and a Sentinel that suspects a master as early as Raft does."""
 
-    def __init__(self, directory, log):
+    def __init__(self, directory, log, program="redis-server"):
         super().__init__(directory, log)
         first = self.machines[0]
         for machine in self.machines:
@@ -102,7 +102,7 @@ class Redis(Replicated):
                 f"{common}port {machine.sentinel_port}\nsentinel monitor mymaster 127.0.0.1 {first.port} 2\n"
                 "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 5000\n"
             )
-            machine.commands = [["redis-server", server], ["redis-server", sentinel, "--sentinel"]]
+            machine.commands = [[program, server], [program, sentinel, "--sentinel"]]
 
     def is_whole(self, leader):
         def is_ready(machine):

@@ -70,10 +70,13 @@ class Container:
         for group in {self.memory, self.io}:
             wait_for("the control group is empty", lambda: group.rmdir() is None, timeout=10)
 
-    def spawn(self, arguments):
-        """The process joins the groups before it runs the server, so that all its memory counts."""
+    def launcher(self):
+        """The start of a command. It joins the groups before it runs the server, so that all its memory counts."""
         join = "".join(f"echo $$ >{group}/cgroup.procs && " for group in {self.memory, self.io})
-        self.process = ServerProcess(["sh", "-c", join + 'exec "$@"', "sh", *arguments], self.directory.with_suffix(".log"))
+        return ["sh", "-c", join + 'exec "$@"', "sh"]
+
+    def spawn(self, arguments):
+        self.process = ServerProcess([*self.launcher(), *arguments], self.directory.with_suffix(".log"))
 
     def ask(self, *commands):
         """Sends commands on a new connection, and returns the last reply."""

@@ -3,6 +3,8 @@
 from statistics import median
 from typing import NamedTuple
 
+from .table import WRITES
+
 
 class Ratio(NamedTuple):
     """Above 1, we are better. `low` and `high` compare the extreme runs."""
@@ -41,6 +43,8 @@ def rounded(value):
 
 def amount(row, name):
     value = median(row["runs"][name])
+    if row["unit"] == WRITES:
+        return f"{value:,.0f} {'write' if value == 1 else WRITES}"
     if row["unit"] != "/s":
         return f"{rounded(value)} {row['unit']}"
     return f"{rounded(value / 1000)} k/s" if value >= 1000 else f"{value:.0f}/s"

@@ -3,11 +3,24 @@
 import re
 import textwrap
 
-from . import chart
+from . import bars, chart
 from .connection import fail
 from .figures import amount, factor, names, ratio, spread
 
 PAGE, README, PLOT = "docs/benchmarks.md", "README.md", "docs/images/benchmarks.svg"
+PICTURE = "docs/images/opening.svg"
+# The rows of the part `opening` in the picture, with their titles, and those in the table below it.
+PICTURED = {
+    "memory": "Memory",
+    "get-zipf": "Speed in that memory",
+    "failover-stalled": "Writes lost in a failover",
+    "power-defaults": "Writes lost in a power cut",
+    "restart": "Restart",
+    "set-1": "Where we lose most",
+    "bullmq": "BullMQ",
+    "sidekiq": "Sidekiq",
+}
+LISTED = ["bullmq", "sidekiq", "memory", "get-zipf", "get-uniform", "restart", "failover-stalled", "power-defaults", "set-1"]
 # The parts in the plot, and their headings there.
 PLOTTED = {
     "defaults": "All with their defaults: only Aryavarth syncs",
@@ -140,6 +153,21 @@ def front(results):
     return "\n\n".join([grid(["", "durability", *columns, "ratio"], rows, 2), paragraph(notes), bullets])
 
 
+def opening(part):
+    """The first block of README.md."""
+    columns, rows, run = [it["name"] for it in part["contestants"]], part["rows"], part["run"]
+    listed = [rows[key] for key in LISTED]
+    cells = [[row["label"], *(amount(row, it) for it in columns), ratio_cell(ratio(part, row, columns[0]))] for row in listed]
+    peer = columns[1]
+    notes = (
+        f"The ratio is to the better peer; **bold** if we lose, and with ≈ if the runs overlap. If {peer} syncs each write, it loses "
+        f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} if its leader is killed. "
+        f"{part['setup']} Medians of {run['runs']} runs in turns on {run['machine']['cores']} cores; commit `{run['commit']}`, {run['date']}. "
+        f"[Methods]({PAGE}#gains-and-losses)."
+    )
+    return "\n\n".join([f"![Rows of the table below, as bars]({PICTURE})", grid(["", *columns, "ratio"], cells, 1), paragraph(notes)])
+
+
 def replaced(path, text, name, content):
     block = re.compile(rf"<!-- {name} -->\n.*?<!-- /{name} -->", re.DOTALL)
     if not block.search(text):
@@ -156,5 +184,10 @@ def files(root, results):
         yield root / PLOT, chart.draw(groups)
         page = replaced(PAGE, page, "plot", "![The ratio to the best peer in each row of the tables below](images/benchmarks.svg)")
     yield root / PAGE, page
+    readme = (root / README).read_text()
     if block := front(results):
-        yield root / README, replaced(README, (root / README).read_text(), "measured", block)
+        readme = replaced(README, readme, "measured", block)
+    if part := results.get("opening"):
+        yield root / PICTURE, bars.draw(part, PICTURED)
+        readme = replaced(README, readme, "opening", opening(part))
+    yield root / README, readme

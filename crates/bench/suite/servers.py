@@ -68,9 +68,11 @@ def new_table(workspace, setups, text):
 class Server:
     """A running server in a new directory. Use it with `with`."""
 
-    def __init__(self, workspace, setup):
-        self.workspace, self.setup = workspace, setup
-        self.directory, self.port = workspace.fresh_directory(), free_port()
+    def __init__(self, workspace, setup, directory=None, launcher=()):
+        """`launcher` is a command that runs the server."""
+        self.workspace, self.setup, self.launcher = workspace, setup, launcher
+        own = workspace.fresh_directory()
+        self.directory, self.log, self.port = directory or own, own.with_suffix(".log"), free_port()
         self.start()
 
     def __enter__(self):
@@ -87,7 +89,7 @@ class Server:
         arguments += ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.directory, *shlex.split(self.setup.options)]
         if self.setup.module:
             arguments = [*self.without_privileges(), *arguments, "--loadmodule", getattr(self.workspace.tools, self.setup.module)]
-        self.process = self.workspace.start_server(arguments, log=self.directory.with_suffix(".log"))
+        self.process = self.workspace.start_server([*self.launcher, *arguments], log=self.log)
         deadline = time.monotonic() + timeout
         # `wait_for` polls too rarely to time a start.
         while self.process.poll() is None and time.monotonic() < deadline:

@@ -43,7 +43,7 @@ def measure(workspace, setups, chosen):
                     with server.turn(row.label):
                         if row.data and not row.pops and row.data not in filled:
                             server.fill(row.data, elements(workspace, row), rows.VALUE_BYTES)
-                        result = timed(server, row, rates.get((row, server.setup)))
+                        result = timed(server, row, rates.get((row, server.setup)), workspace.seconds)
                     rates[row, server.setup] = result["rate"]
                     table.add(Figure(row.key, row.label), server.setup, result["rate"])
                     for name in row.also:
@@ -57,9 +57,9 @@ def elements(workspace, row):
     return min(row.elements, workspace.scaled(rows.KEYS)) if row.data else row.elements
 
 
-def timed(server, row, rate):
+def timed(server, row, rate, seconds):
     """redis-benchmark needs a number of requests. It follows from the `rate` of the last run, or from trials."""
-    seconds, batch = server.workspace.seconds, row.clients * row.pipeline
+    batch = row.clients * row.pipeline
 
     def send(requests):
         requests = max(round(requests / batch), 1) * batch

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import NamedTuple
 
-RATE = "/s"
+RATE, WRITES = "/s", "writes"
 
 
 @dataclass(frozen=True)

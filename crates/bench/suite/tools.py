@@ -94,6 +94,15 @@ class Tools:
         return peer("etcd") / "bin/etcd"
 
     @cached_property
+    def queues(self):
+        """Not a path, but the variables with which BullMQ and Sidekiq run."""
+        install("need_sidekiq")
+        if "NODE_PATH" in os.environ:
+            return {}
+        install("need_bullmq")
+        return {"NODE_PATH": str(ROOT / "applications/target/node/node_modules")}
+
+    @cached_property
     def cluster_client(self):
         build(BENCH / "cluster", BENCH / "cluster/target", "--release")
         return BENCH / "cluster/target/release/aryavarth-cluster-bench"

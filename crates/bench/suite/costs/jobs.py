@@ -36,10 +36,10 @@ def started(workspace, setup):
             yield server.process, server.port
 
 
-def run(workspace, setup, program):
-    jobs = workspace.scaled(JOBS)
+def run(workspace, setup, program, count=JOBS):
+    jobs = workspace.scaled(count)
     with started(workspace, setup) as (process, port):
-        variables = {**os.environ, "REDIS_URL": f"redis://127.0.0.1:{port}", "JOBS": str(jobs)}
+        variables = {**os.environ, **workspace.tools.queues, "REDIS_URL": f"redis://127.0.0.1:{port}", "JOBS": str(jobs)}
         cpu, written = machine.exact_cpu_seconds(process), machine.written_bytes(process)
         output = workspace.output_of(workspace.start_client(program, env=variables), timeout=600)
         cpu, written = machine.exact_cpu_seconds(process) - cpu, machine.written_bytes(process) - written

@@ -1,0 +1,54 @@
+"""The part that opens the front page: what a user of Redis gains and loses."""
+
+import os
+from dataclasses import replace
+
+from .. import rows, speed
+from ..connection import fail
+from ..costs import jobs
+from ..servers import OURS, REDIS, VALKEY, Server, new_table, with_log
+from ..table import Figure
+from . import losses, sessions
+
+SETUPS = [
+    replace(OURS, memory=f"{sessions.LIMIT_MB} MB for the sessions, including the page cache; otherwise no limit"),
+    REDIS,
+    VALKEY,
+]
+JOBS = 40_000
+# The runs are this many times as long as those of other parts.
+LENGTH = 10
+
+
+def measure(workspace):
+    if os.geteuid():
+        fail("control groups and mounts need root")
+    seconds = LENGTH * workspace.seconds
+    about = (
+        f"{workspace.scaled(JOBS):,} jobs; {workspace.scaled(sessions.KEYS):,} sessions of about 500 B, with 50 clients and `everysec`; "
+        f"{seconds:g} s a run. Lost writes are acknowledged ones, of one client that sends up to {losses.RATE} a second."
+    )
+    table = new_table(workspace, SETUPS, about)
+    for section in (queues, sessions.measure, losses.failovers, losses.power_cuts, single_writer):
+        for figure, setup, value in section(workspace, SETUPS, seconds):
+            print(f"{setup.name}: {figure.label}: {value:,.1f} {figure.unit}", flush=True)
+            table.add(figure, setup, value)
+    return table
+
+
+def queues(workspace, setups, _seconds):
+    for order in workspace.turns(setups):
+        for name, program in jobs.QUEUES.items():
+            figure = Figure(name.lower(), f"{name}: jobs added and done; all sync each write")
+            for setup in order:
+                added, done, *_ = jobs.run(workspace, with_log(setup, "always"), program, JOBS)
+                yield figure, setup, 1 / (1 / added + 1 / done)
+
+
+def single_writer(workspace, setups, seconds):
+    """Our worst row beside a default Redis."""
+    figure = Figure("set-1", "`SET` by one client; defaults, so only Aryavarth syncs")
+    for order in workspace.turns(setups):
+        for setup in order:
+            with Server(workspace, setup) as server, server.turn(figure.label):
+                yield figure, setup, speed.timed(server, rows.SET_ONE, None, seconds)["rate"]
