@@ -9,6 +9,7 @@ use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
 use crate::error::NodeError;
+use crate::messages::SearchState;
 use crate::options::Policy;
 
 /// A boxed future.
@@ -28,6 +29,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
+
+    /// The state of the search indexes on this node. It must not block.
+    fn search_state(&self) -> SearchState;
 
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;

@@ -67,7 +67,7 @@ pub use health::assessment::LOST_MAJORITY_ADVICE;
 pub use host::{Host, Later};
 pub use local_shards::{Authority, LocalShard, LocalShards};
 pub use member::Member;
-pub use messages::{AdminRequest, CLIENT_REQUESTS, reason_to_retry, retry_later};
+pub use messages::{AdminRequest, CLIENT_REQUESTS, SearchState, reason_to_retry, retry_later};
 pub use node::{ClusterNode, recover, runtime};
 pub use options::{ClusterOptions, Policy};
 pub use recovery::Recovery;

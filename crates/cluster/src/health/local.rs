@@ -1,10 +1,12 @@
 //! The condition of this node: its disk, its network, its clock and its replicas.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth::Fullness;
 use aryavarth_replication::{Node, Role};
+use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -14,7 +16,7 @@ use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
 use crate::health::packet_loss::LargePackets;
 use crate::lifetime::Lifetime;
-use crate::messages::Health;
+use crate::messages::{Health, SearchState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -35,6 +37,8 @@ pub(crate) struct LocalHealth {
     pub(crate) large_packets: Mutex<LargePackets>,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: Mutex<Option<String>>,
+    /// Shards that have elected this node during the current build of its search indexes.
+    elected_while_building: Mutex<BTreeSet<ShardId>>,
 }
 
 impl LocalHealth {
@@ -55,12 +59,29 @@ impl LocalHealth {
             is_disk_full: AtomicBool::new(false),
             large_packets: Mutex::default(),
             backup_problem: Mutex::default(),
+            elected_while_building: Mutex::default(),
         }
     }
 
     /// Whether this node must hand over the shards that it leads.
     pub(crate) fn forbids_leading(&self) -> bool {
         self.shared_clock.reading().is_wrong() || self.loses_large_packets()
+    }
+
+    pub(crate) fn note_elected(&self, shard: ShardId) {
+        if shard != META_GROUP && self.context.host.search_state() == SearchState::Building {
+            self.elected_while_building.lock().insert(shard);
+        }
+    }
+
+    /// The shards to hand to a node with ready search indexes. Those that this node led before the
+    /// build stay: all nodes build a new index, and the first to finish must not get all shards.
+    pub(crate) fn elected_while_building(&self) -> BTreeSet<ShardId> {
+        let mut shards = self.elected_while_building.lock();
+        if !shards.is_empty() && self.context.host.search_state() != SearchState::Building {
+            shards.clear();
+        }
+        shards.clone()
     }
 
     /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
@@ -88,6 +109,7 @@ impl LocalHealth {
                 .iter()
                 .any(|group| group.leadership().borrow().role == Role::Stopped),
             slow_sync_ms: self.slow_sync_ms(),
+            search: self.context.host.search_state(),
         }
     }
 

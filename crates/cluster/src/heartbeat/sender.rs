@@ -132,7 +132,8 @@ impl HeartbeatSender {
     /// A heartbeat without the reports of groups.
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
         let options = &self.service.context.options;
-        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.service.health.report();
+        let Health { leaving, disk_full, blocked, slow_sync_ms, search, .. } =
+            self.service.health.report();
         let (known, id) = (self.service.knowledge.lock(), self.service.knowledge.id());
         let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
         let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
@@ -159,6 +160,7 @@ impl HeartbeatSender {
             has_corrupt_records: self.service.corruption.counts().has_unrepaired(),
             disk_full,
             slow_sync_ms,
+            search,
             loses_large_packets: self.service.health.loses_large_packets(),
             overdue,
             cut_off_from,

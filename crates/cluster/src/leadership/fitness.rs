@@ -7,19 +7,22 @@
 //!
 //! The leader of the meta group decides by the last heartbeats, which may be some seconds old. The
 //! leader of the shard decides again right before the transfer, when the target has just answered.
+//!
+//! Search indexes only rank the fit nodes: one that builds them leads if no ready one can. So they
+//! never leave a shard without a leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, GroupStatus, MemberRole, Role, Timeout, Timing};
-use aryavarth_topology::{NodeId, ShardId};
+use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::knowledge::Knowledge;
 use crate::leadership::failed_transfers::FailedTransfers;
-use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse};
+use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchState};
 use crate::peers::Peers;
 use crate::timeouts::PROMPT_TIMEOUT;
 
@@ -51,6 +54,8 @@ pub(crate) enum Unfit {
     DiskSlow,
     #[error("it did not take over in time before")]
     Avoided,
+    #[error("its search indexes are being built")]
+    BuildingIndexes,
 }
 
 impl Unfit {
@@ -75,6 +80,13 @@ pub(crate) struct Candidate<'c> {
     /// Milliseconds that a sync takes on the leader, if its disk is slow, too.
     pub leader_sync_ms: u64,
     pub timing: Timing,
+}
+
+impl Candidate<'_> {
+    fn leader(shard: ShardId, health: &Health, timing: Timing) -> Candidate<'_> {
+        let (silent_for, leader_sync_ms) = (Some(Duration::ZERO), health.slow_sync_ms);
+        Candidate { shard, silent_for, lag: 0, behind: None, health, leader_sync_ms, timing }
+    }
 }
 
 /// Whether a replica may be given the leadership.
@@ -108,8 +120,30 @@ pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     Ok(())
 }
 
+/// The meta group answers no searches.
+fn search_state(shard: ShardId, health: &Health) -> SearchState {
+    if shard == META_GROUP { SearchState::Ready } else { health.search }
+}
+
+/// The voters that the reconciler must not choose, by the last report of the shard's leader.
+pub(crate) fn unfit_by_report(
+    (leader, led): (NodeId, &LeaderReport),
+    health: impl Fn(NodeId) -> Health,
+    timing: Timing,
+) -> NodeSet {
+    let voters = led.voters.iter().copied().map(NodeId);
+    let (fit, mut unfit): (NodeSet, NodeSet) =
+        voters.partition(|node| fit_by_report((leader, led), *node, &health, timing).is_ok());
+    let state = |node: &NodeId| search_state(ShardId(led.shard), &health(*node));
+    if fit.iter().any(|node| state(node).is_ready()) {
+        // The leader itself decides whether its indexes are a reason to hand over.
+        unfit.extend(fit.iter().filter(|it| **it != leader && state(it) == SearchState::Building));
+    }
+    unfit
+}
+
 /// As [`fit_to_lead`], by the last report of the shard's leader.
-pub(crate) fn fit_by_report(
+fn fit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     node: NodeId,
     health: impl Fn(NodeId) -> Health,
@@ -118,16 +152,7 @@ pub(crate) fn fit_by_report(
     let (shard, leader_sync_ms) = (ShardId(led.shard), health(leader).slow_sync_ms);
     let health = &health(node);
     if node == leader {
-        let silent_for = Some(Duration::ZERO);
-        return fit_to_lead(Candidate {
-            shard,
-            silent_for,
-            lag: 0,
-            behind: None,
-            health,
-            leader_sync_ms,
-            timing,
-        });
+        return fit_to_lead(Candidate::leader(shard, health, timing));
     }
     if led.avoided.contains(&node.0) {
         return Err(Unfit::Avoided);
@@ -162,7 +187,7 @@ impl Fitness {
     }
 
     /// Whether `node` may lead a group that this node leads. Asks the node.
-    pub(crate) async fn check(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
+    pub(crate) async fn check(&self, group: &Group, node: NodeId) -> Result<SearchState, Unfit> {
         if self.failed_transfers.avoided(Instant::now()).contains(&node) {
             return Err(Unfit::Avoided);
         }
@@ -172,35 +197,60 @@ impl Fitness {
             Ok(PeerResponse::Health(health)) => health,
             Ok(_) | Err(_) => return Err(Unfit::Unreachable),
         };
-        self.fit_by_status(&group.status(), node, &health)
+        self.fit_by_status(&group.status(), node, &health)?;
+        Ok(search_state(group.shard(), &health))
+    }
+
+    /// Whether to obey an order to transfer to `node`. This node could also go on leading.
+    pub(crate) async fn check_order(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
+        if self.check(group, node).await? != SearchState::Building {
+            return Ok(());
+        }
+        let own = self.health.report();
+        let candidate = Candidate::leader(group.shard(), &own, self.knowledge.timing());
+        let can_stay = own.search.is_ready() && fit_to_lead(candidate).is_ok();
+        if can_stay || self.ready_successor(group).await.is_some() {
+            return Err(Unfit::BuildingIndexes);
+        }
+        Ok(())
     }
 
     /// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
-    /// intact store. `None` if no voter is fit, or this node does not lead.
+    /// intact store and ready indexes. `None` if no voter is fit, or this node does not lead.
     pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
         match self.intact_successor(group).await {
             Some(node) => Some(node),
-            None => self.first_fit(group, Stores::Corrupt).await,
+            None => self.best_fit(group, Stores::Corrupt).await.map(|(node, _)| node),
         }
     }
 
     /// As `successor`, only among nodes with intact stores.
     pub(crate) async fn intact_successor(&self, group: &Group) -> Option<NodeId> {
-        self.first_fit(group, Stores::Intact).await
+        self.best_fit(group, Stores::Intact).await.map(|(node, _)| node)
     }
 
-    async fn first_fit(&self, group: &Group, stores: Stores) -> Option<NodeId> {
+    /// As `intact_successor`, only among nodes whose search indexes are ready.
+    pub(crate) async fn ready_successor(&self, group: &Group) -> Option<NodeId> {
+        let (node, state) = self.best_fit(group, Stores::Intact).await?;
+        state.is_ready().then_some(node)
+    }
+
+    async fn best_fit(&self, group: &Group, stores: Stores) -> Option<(NodeId, SearchState)> {
+        let mut fit = Vec::new();
         for node in by_preference(&group.status()) {
             let corruption =
                 self.knowledge.topology().and_then(|topology| topology.corruption(node));
             if node != self.knowledge.id()
                 && corruption.is_some() == (stores == Stores::Corrupt)
-                && self.check(group, node).await.is_ok()
+                && let Ok(state) = self.check(group, node).await
             {
-                return Some(node);
+                fit.push((node, state));
+                if state.is_ready() {
+                    break;
+                }
             }
         }
-        None
+        fit.into_iter().min_by_key(|(_, state)| *state)
     }
 
     /// As [`fit_to_lead`], by what this node knows as the leader of the group.
@@ -259,6 +309,30 @@ mod tests {
             leader_sync_ms: 0,
             timing: Timing::default(),
         }
+    }
+
+    #[test]
+    fn a_node_that_builds_indexes_is_chosen_only_if_no_ready_one_is_fit() {
+        let unfit = |shard, healths: [&Health; 3]| {
+            let led = LeaderReport {
+                shard,
+                voters: [0, 1, 2].into(),
+                lag: [(1, 0), (2, 0)].into(),
+                silence_ms: [(1, 0), (2, 0)].into(),
+                ..LeaderReport::default()
+            };
+            let health = |node: NodeId| healths[node.0 as usize].clone();
+            let nodes = unfit_by_report((NodeId(0), &led), health, Timing::default());
+            nodes.iter().map(|node| node.0).collect::<Vec<_>>()
+        };
+        let ready = &Health::default();
+        let building = &Health { search: SearchState::Building, ..Health::default() };
+        let full = &Health { disk_full: true, ..Health::default() };
+        assert_eq!(unfit(1, [ready, building, building]), [1, 2]);
+        assert_eq!(unfit(1, [building, building, ready]), [1], "the leader stays");
+        assert_eq!(unfit(1, [full, building, building]), [0], "writes come first");
+        assert!(unfit(1, [building; 3]).is_empty());
+        assert!(unfit(META_GROUP.0, [ready, building, building]).is_empty());
     }
 
     #[test]

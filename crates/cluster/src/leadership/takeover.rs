@@ -81,6 +81,7 @@ impl LeaderWatcher {
             if ready && led_in.replace(term) != Some(term) {
                 let (node, shard) = (self.knowledge.id(), group.shard());
                 tracing::info!("node {node} elected leader of shard {shard} (term {term})");
+                self.health.note_elected(shard);
             }
             if ready {
                 // On failure, `TimeMarkKeeper` tries again.

@@ -8,17 +8,18 @@
 //! # Invariant
 //! - A closed shard queue is opened again, even if the transfer fails.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Node, Timeout};
+use aryavarth_replication::{Group, Node, Timeout};
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::leadership::fitness::{Fitness, Unfit};
+use crate::leadership::fitness::Fitness;
 use crate::leadership::time_marks::TimeMarks;
 use crate::lifetime::Lifetime;
 use crate::local_shards::LocalShards;
@@ -34,6 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
 /// Interval between two checks of this node's fitness.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a handover because of search indexes. The ready node may have to give the shard back,
+/// as with a corrupt record, and each transfer delays writes.
+const SEARCH_HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Delay before the next voter is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -77,11 +81,17 @@ impl FitnessWatcher {
     }
 
     /// Transfers all leaderships while the clock of this node is wrong, or its packets are lost.
+    /// Also hands over those that it has got before its search indexes were ready.
     pub(crate) async fn run(self) {
+        let mut paused_until = Instant::now();
         while !self.lifetime.is_stopping() {
             self.lifetime.rest(CHECK_INTERVAL).await;
             if self.health.forbids_leading() {
                 self.transfers.transfer_led_groups().await;
+            }
+            let shards = self.health.elected_while_building();
+            if Instant::now() >= paused_until && self.transfers.transfer_to_ready(shards).await {
+                paused_until = Instant::now() + SEARCH_HANDOVER_PAUSE;
             }
         }
     }
@@ -119,11 +129,28 @@ impl Transfers {
         if to == group.node() {
             return Ok(());
         }
-        let unfit = |why: Unfit| why.refusal(shard, to);
-        self.fitness.check(&group, to).await.map_err(unfit)?;
+        self.fitness.check(&group, to).await.map_err(|why| why.refusal(shard, to))?;
+        self.hand_over(&group, to).await
+    }
+
+    /// As `transfer`, for a target that the reconciler or an operator has chosen.
+    pub(crate) async fn transfer_as_ordered(
+        &self,
+        group: &Group,
+        to: NodeId,
+    ) -> Result<(), NodeError> {
+        if to == group.node() {
+            return Ok(());
+        }
+        self.fitness.check_order(group, to).await.map_err(|why| why.refusal(group.shard(), to))?;
+        self.hand_over(group, to).await
+    }
+
+    async fn hand_over(&self, group: &Group, to: NodeId) -> Result<(), NodeError> {
+        let shard = group.shard();
         let _leaving = self.clocks.run_out(shard).await;
         // Checked again: waiting may have taken a second.
-        self.fitness.check(&group, to).await.map_err(unfit)?;
+        self.fitness.check(group, to).await.map_err(|why| why.refusal(shard, to))?;
         let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
         let (begun, local) = (Instant::now(), self.context.shards.of(shard));
         let timeout = || local.lease().map_or(IN_FLIGHT_TIMEOUT, |_| IN_FLIGHT_TIMEOUT_WITH_LEASE);
@@ -160,6 +187,32 @@ impl Transfers {
         {
             tracing::warn!("some leaderships not transferred in time");
         }
+    }
+
+    /// Transfers shards to nodes whose search indexes are ready. Returns whether it has tried any.
+    async fn transfer_to_ready(self: &Arc<Self>, shards: BTreeSet<ShardId>) -> bool {
+        let mut handed = Vec::new();
+        for group in shards.into_iter().filter_map(|shard| self.node.group(shard).ok()) {
+            let transfers = Arc::clone(self);
+            handed.push(spawn(async move {
+                let Some(to) = transfers.fitness.ready_successor(&group).await else {
+                    return false;
+                };
+                let shard = group.shard();
+                tracing::info!(
+                    "moving leadership of shard {shard} to node {to}: search indexes not ready here"
+                );
+                if let Err(error) = transfers.transfer(shard, to).await {
+                    tracing::warn!(%shard, %to, %error, "leadership not transferred");
+                }
+                true
+            }));
+        }
+        let mut has_tried = false;
+        for group in handed {
+            has_tried |= group.await.unwrap_or(false);
+        }
+        has_tried
     }
 
     /// Transfers all current leaderships. Returns how many there were.

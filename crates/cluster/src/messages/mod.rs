@@ -190,6 +190,26 @@ pub struct Health {
     pub blocked: BTreeSet<u16>,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
     pub slow_sync_ms: u64,
+    #[serde(skip_serializing_if = "SearchState::is_ready")]
+    pub search: SearchState,
+}
+
+/// Whether a node could answer searches. The best state for a leader is first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SearchState {
+    /// Also if no index is defined.
+    #[default]
+    Ready,
+    /// A search would wait for an index.
+    Building,
+    /// Indexes are defined, but the node builds none.
+    Disabled,
+}
+
+impl SearchState {
+    pub(crate) fn is_ready(&self) -> bool {
+        *self == SearchState::Ready
+    }
 }
 
 /// The state of a node.
@@ -236,6 +256,8 @@ pub struct Heartbeat {
     pub slow_sync_ms: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub loses_large_packets: bool,
+    #[serde(skip_serializing_if = "SearchState::is_ready")]
+    pub search: SearchState,
     /// From a voter of the meta group: nodes whose heartbeats it asks for.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub overdue: BTreeSet<u64>,
@@ -290,6 +312,7 @@ impl Heartbeat {
             has_stopped_replicas: !self.stopped.is_empty(),
             blocked: self.blocked.clone(),
             slow_sync_ms: self.slow_sync_ms,
+            search: self.search,
         }
     }
 }

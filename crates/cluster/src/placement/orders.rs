@@ -76,8 +76,8 @@ async fn act(
             splitting::split_group(&service.replicas, group, ShardId(into), Term(order.term)).await
         }
         Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
-        Action::Transfer { shard, to } => {
-            service.transfers.transfer(ShardId(shard), NodeId(to)).await
+        Action::Transfer { to, .. } => {
+            service.transfers.transfer_as_ordered(group, NodeId(to)).await
         }
     }
 }

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::{failure_detector, may_return};
 use crate::knowledge::relay;
-use crate::leadership::fitness::fit_by_report;
+use crate::leadership::fitness::unfit_by_report;
 use crate::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
 use crate::placement::orders;
 use crate::placement::service::PlacementService;
@@ -389,10 +389,7 @@ impl MetaLeadership {
         let health = |node| healths.get(&node).cloned().unwrap_or_default();
         for (shard, (leader, led)) in &seen {
             let mut observation = led.observation(*leader);
-            let unfit = |node: &&NodeId| {
-                fit_by_report((*leader, led), **node, health, known.timing).is_err()
-            };
-            observation.unfit = observation.voters.iter().filter(unfit).copied().collect();
+            observation.unfit = unfit_by_report((*leader, led), health, known.timing);
             observed.shards.insert(*shard, observation);
             let broken = known.broken_voters(topology, led);
             observed.broken.extend(broken.into_iter().map(|node| (*shard, node)));

@@ -3,7 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use aryavarth_cluster::{Host, Later, NodeError, Policy};
+use aryavarth_cluster::{Host, Later, NodeError, Policy, SearchState};
 use aryavarth_replication::Messages;
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use crate::cluster_wide::{adopt, compare};
 use crate::proxy::{answer_peer_requests, replicated};
+use crate::search::status;
 use crate::server::Server;
 
 pub(crate) struct ServerHost(pub Weak<Server>);
@@ -41,6 +42,10 @@ impl Host for ServerHost {
         let server = self.0.upgrade()?;
         let (cluster, replicated) = (server.cluster.as_deref()?, server.replicated.as_ref()?);
         replicated::accept_link(cluster, replicated, &server.workers, incoming)
+    }
+
+    fn search_state(&self) -> SearchState {
+        self.0.upgrade().map(|server| status::of_node(&server)).unwrap_or_default()
     }
 
     fn policy(&self) -> Policy {

@@ -36,6 +36,7 @@ use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::proxy::scatter::Part;
 use crate::run::Turn;
+use crate::search::status;
 use crate::server::Server;
 
 /// How long a command waits for its shard to have a leader.
@@ -325,7 +326,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 Route::Here(needed)
             }
-            Authority::Elsewhere(_) | Authority::Unsure if self.may_follow() => {
+            Authority::Elsewhere(_) | Authority::Unsure
+                if self.may_follow() && !self.awaits_index() =>
+            {
                 self.admit_at_replica((shard, slot))
             }
             // The known leader may be gone, without a majority to elect another one.
@@ -344,6 +347,14 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
             }
         }
+    }
+
+    /// Whether the command is a search that the leader should answer, as this follower builds its index.
+    fn awaits_index(&self) -> bool {
+        self.spec.categories.contains(Categories::SEARCH)
+            && self.router().is_some()
+            && self.session.can_be_handed_over()
+            && self.args.get(1).is_some_and(|name| status::is_building(self.server, name))
     }
 
     /// Redirects the client to another node, or forwards the command.

@@ -1,15 +1,40 @@
-//! The states of the defined indexes on this node, for `INFO`, metrics and readiness.
+//! The states of the defined indexes on this node, for `INFO`, metrics, readiness and the choice of leaders.
 
+use aryavarth_cluster::SearchState;
 use aryavarth_indexer::Status;
 use aryavarth_settings::Switch;
 
 use crate::server::Server;
+
+/// An index with more unread keys counts as being built, as after a Raft snapshot. Backpressure keeps
+/// the backlog of ordinary writes far below this.
+const MAX_PENDING: usize = 20_000;
 
 /// The name and the status of each index.
 pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
     let catalog = server.known_catalog();
     let status = |definition| server.search.find(definition).map(|index| index.status());
     catalog.indexes.values().map(|it| (it.name.clone(), status(it).unwrap_or_default())).collect()
+}
+
+/// Whether searches would wait if this node led. Failed indexes do not count, as waiting would not help.
+pub(crate) fn of_node(server: &Server) -> SearchState {
+    let is_loading = matches!(server.loaded_catalog(), Ok(None));
+    let indexes = of_indexes(server);
+    let is_behind = |status: &Status| status.is_building() || status.pending > MAX_PENDING;
+    if !indexes.is_empty() && server.config.current().search_indexing == Switch::No {
+        SearchState::Disabled
+    } else if is_loading || indexes.iter().any(|(_, status)| is_behind(status)) {
+        SearchState::Building
+    } else {
+        SearchState::Ready
+    }
+}
+
+/// Whether this node is building the index with this name or alias.
+pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
+    let index = server.known_catalog().find_index(name).and_then(|it| server.search.find(it));
+    index.is_some_and(|index| index.status().is_building())
 }
 
 /// Which index keeps a server that has just started from being ready. Once none does, later ones do not

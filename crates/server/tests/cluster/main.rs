@@ -51,6 +51,7 @@ mod rolling_restarts;
 mod samples;
 mod scans;
 mod search;
+mod search_leaders;
 mod sentinel;
 #[path = "../support/small_disk.rs"]
 mod small_disk;

@@ -60,6 +60,10 @@ impl Host for FakeHost {
         None
     }
 
+    fn search_state(&self) -> crate::SearchState {
+        crate::SearchState::Ready
+    }
+
     fn restricts_clients(&self) -> bool {
         false
     }

@@ -1,0 +1,112 @@
+//! A node that builds its search indexes leads only if no ready node can.
+
+use std::time::{Duration, Instant};
+
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port};
+
+use crate::replicated::{ask, connect, expect, roles};
+
+/// Indexes are added for this long, so that a rebuild outlasts a handover on any machine.
+const BUILD_TIME: Duration = Duration::from_secs(20);
+const DOCUMENTS: usize = 200;
+const ELECTED: &str = "elected leader of shard 1 ";
+
+/// Returns the number of indexes.
+fn fill(cluster: &TestCluster, leader: usize) -> usize {
+    let mut client = connect(cluster, leader);
+    for key in 0..DOCUMENTS {
+        let words: Vec<_> = (0..5000).map(|word| format!("words{}", word % 50)).collect();
+        expect(&mut client, &[(&format!("HSET {key} text {}", words.join(",")), "1")]);
+    }
+    let (begun, mut count) = (Instant::now(), 0);
+    while begun.elapsed() < BUILD_TIME && count < 500 {
+        expect(&mut client, &[(&format!("FT.CREATE {count} SCHEMA text TEXT"), "OK")]);
+        count += 1;
+        (0..3).for_each(|node| await_built(cluster, node, count));
+    }
+    count
+}
+
+fn built(cluster: &TestCluster, node: usize) -> usize {
+    ask(&mut connect(cluster, node), "INFO search").matches("percent=100").count()
+}
+
+fn await_built(cluster: &TestCluster, node: usize, indexes: usize) {
+    eventually("the indexes are not built", || built(cluster, node) == indexes);
+}
+
+fn restart_without_indexes(cluster: &mut TestCluster, node: usize) {
+    cluster.kill(node);
+    start_without_indexes(cluster, node);
+}
+
+fn start_without_indexes(cluster: &mut TestCluster, node: usize) {
+    let files = cluster.store(node).join("search-graphs");
+    if files.exists() {
+        std::fs::remove_dir_all(files).unwrap();
+    }
+    cluster.run(node);
+    cluster.await_healthy();
+}
+
+fn await_leader(cluster: &TestCluster, node: usize) {
+    let leads = || ask(&mut connect(cluster, node), "ROLE").starts_with("[master");
+    eventually("the ready node does not lead", leads);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn leadership_goes_to_nodes_whose_indexes_are_ready() {
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short);
+    let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
+    let ports = [(); 3].map(|()| free_port(&host).to_string());
+    for (node, port) in ports.iter().enumerate() {
+        cluster.configure(node, &["--replicated", "--sentinel-port", port]);
+    }
+    let mut cluster = cluster.begun();
+    let elections = |cluster: &TestCluster| [0, 1, 2].map(|it| cluster.count_in_log(it, ELECTED));
+    let [leader, one, other] = roles(&cluster);
+    // A failover tries the lowest id first.
+    let [building, ready] =
+        if cluster.id(one) < cluster.id(other) { [one, other] } else { [other, one] };
+    let before = elections(&cluster);
+    let indexes = fill(&cluster, leader);
+    assert_eq!(elections(&cluster), before, "new indexes move no leadership");
+
+    restart_without_indexes(&mut cluster, building);
+    let mut reader = connect(&cluster, building);
+    let info = ask(&mut reader, "INFO search");
+    let line = info.lines().rfind(|it| it.contains("percent=") && !it.contains("percent=100"));
+    let name = line.unwrap().split(['=', ',']).nth(1).unwrap();
+    let (search, all) = (format!("FT.SEARCH {name} * LIMIT 0 0"), format!("[{DOCUMENTS}]"));
+    expect(&mut reader, &[("READONLY", "OK"), (&search, &all)]);
+    let complete = ask(&mut reader, "INFO search").matches("percent=100").count();
+    assert_eq!(complete, indexes, "the connection is passed on to the leader");
+    let mut sentinel = Connection::open(&format!("{host}:{}", ports[leader])).unwrap();
+    expect(&mut sentinel, &[("SENTINEL FAILOVER mymaster", "OK")]);
+    await_leader(&cluster, ready);
+    cluster.stop(ready);
+    await_leader(&cluster, leader);
+    assert!(built(&cluster, building) < indexes, "the rebuild is too short for this test");
+    assert_eq!(elections(&cluster)[building], before[building]);
+    cluster.run(ready);
+    await_built(&cluster, ready, indexes);
+
+    // The ready node misses entries, so the other one wins the election.
+    restart_without_indexes(&mut cluster, building);
+    cluster.signal(ready, "-STOP");
+    let mut client = connect(&cluster, leader);
+    (0..150).for_each(|_| expect(&mut client, &[("SET filler 1", "OK")]));
+    cluster.kill(leader);
+    cluster.signal(ready, "-CONT");
+    cluster.await_log(building, "search indexes not ready here", 1);
+    await_leader(&cluster, ready);
+
+    // Without a ready node, one that builds takes over.
+    start_without_indexes(&mut cluster, leader);
+    restart_without_indexes(&mut cluster, building);
+    cluster.stop(ready);
+    assert_eq!(cluster.count_in_log(ready, "not transferred"), 0);
+    let write = || connect(&cluster, building).ask(&["SET", "filler", "2"]);
+    eventually("writes fail", || write().is_ok_and(|reply| !reply.has_error()));
+}
