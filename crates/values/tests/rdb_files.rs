@@ -42,6 +42,7 @@ fn entries_of(items: Vec<Item>) -> BTreeMap<(u64, String), Entry> {
                 found.insert((database, key), *entry);
             }
             Item::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
+            Item::Index(index) => panic!("{index:?}"),
             Item::Unsupported(data) => panic!("{data}"),
             Item::More(_) => panic!("the reader has no pieces"),
         }
@@ -201,7 +202,7 @@ fn search_indexes_are_counted_and_none_are_no_loss() {
     let indexes = b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01";
     let two = [&indexes[..], b"\x02\x02\x05\x01a\x05\x01b\0"].concat();
     let items = read(&file(b"REDIS0012", &two), LONGEST).unwrap();
-    assert_eq!(items[0], Item::Unsupported(Unsupported::SearchIndexes(2)));
+    assert_eq!(items[0], Item::Unsupported(Unsupported::SearchIndexes { count: 2, version: 24 }));
     assert_eq!(values(b"REDIS0012", &[&indexes[..], b"\x02\0\0"].concat()), []);
 }
 

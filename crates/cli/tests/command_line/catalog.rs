@@ -35,6 +35,17 @@ fn file(place: &Place, name: &str, lines: &str) -> String {
 }
 
 #[test]
+fn an_import_brings_the_indexes_of_redis_stack_and_names_each_loss() {
+    let file =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/redis-stack-7.4/unsupported.rdb");
+    let place = Place::new();
+    let losses = contains("GEOSHAPE").and(contains("the synonyms of the search index"));
+    place.run(&["import", file]).success().stderr(losses);
+    place.run(&["export", "-"]).success().stdout(contains("kept").and(contains("shapes").not()));
+    Place::new().run(&["import", "--strict", file]).code(9);
+}
+
+#[test]
 fn an_import_replaces_no_definition_unasked() {
     let old = library("old") + &index("a", r#"{"base64":"/w=="}"#);
     let new = library("new") + &index("a", "\"new\"");

@@ -174,9 +174,10 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
         Item::Entry(entry) => restore(*entry),
-        Item::Unsupported(data @ Unsupported::SearchIndexes(_)) => Err(format!(
-            "a file cannot bring {data}; `aryavarth migrate` takes indexes from a running Redis"
-        )),
+        Item::Index(index) => super::indexes::command(&index),
+        Item::Unsupported(data @ Unsupported::SearchIndexes { .. }) => {
+            Err(format!("it has {data}; `aryavarth migrate` takes indexes from a running Redis"))
+        }
         Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
     };
     Ok(vec![command?])

@@ -18,11 +18,11 @@ use aryavarth_os::process::usable_memory;
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_values::append_only::{Commands, CommandsError};
-use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
+use aryavarth_values::rdb::{Item, RdbError, RdbReader, is_rdb_file};
 
 use super::applier::{Applier, cause_of, commands_for, spools_in};
 use super::found::Found;
-use crate::loading::Loading;
+use super::indexes::{Flushes, drop_indexes_but};
 use crate::server::Server;
 
 /// Number of batches on their way.
@@ -110,7 +110,8 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
     let applier = Applier::open(&server.workers).map_err(|source| wrong(&directory, source))?;
     let mut loader = Loader {
         directory,
-        loading: &server.loading,
+        server,
+        flushes: Flushes { has_search: false },
         applier,
         path: PathBuf::new(),
         before: 0,
@@ -155,7 +156,8 @@ fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
 }
 
 struct Loader<'s> {
-    loading: &'s Loading,
+    server: &'s Server,
+    flushes: Flushes,
     applier: Applier<'static>,
     /// That of the store.
     directory: PathBuf,
@@ -206,7 +208,9 @@ impl Loader<'_> {
             .in_pieces(spools_in(self.directory.clone()));
         loop {
             let offset = reader.offset();
-            match reader.read() {
+            let read = reader.read();
+            self.flushes.has_search |= matches!(read, Ok(Some(Item::Index(_))));
+            match read {
                 Ok(None) => break,
                 Ok(Some(item)) => match commands_for(item) {
                     Ok(commands) => commands.iter().for_each(|it| self.applier.add(it, offset)),
@@ -255,7 +259,18 @@ impl Loader<'_> {
         let mut commands = Commands::new(file, from).within(memory_for_input());
         loop {
             let offset = commands.offset();
-            match self.applier.add_packed(offset, |batch| commands.read(batch)) {
+            let mut kept_indexes = None;
+            let added = self.applier.add_packed(offset, |batch| {
+                let start = batch.len();
+                let count = commands.read(batch);
+                count.inspect(|_| kept_indexes = self.flushes.find(&batch[start..]))
+            });
+            if let Some(kept) = kept_indexes {
+                self.flush(0)?;
+                drop_indexes_but(self.server, &kept)
+                    .map_err(|error| self.refused(offset, error.to_string()))?;
+            }
+            match added {
                 Ok(0) => break,
                 Ok(_) => self.send_if_full(offset)?,
                 Err(CommandsError::Truncated { offset }) if self.may_be_truncated => {
@@ -297,7 +312,7 @@ impl Loader<'_> {
     }
 
     fn report(&mut self, offset: u64) {
-        let loading = self.loading;
+        let loading = &self.server.loading;
         loading.loaded_bytes.store(self.before + offset, Ordering::Relaxed);
         let now = clock::monotonic().as_secs();
         if now >= self.reported + REPORT_INTERVAL {

@@ -20,6 +20,7 @@ pub(crate) mod divergence;
 mod dump;
 mod earlier_store;
 mod found;
+mod indexes;
 mod instances;
 mod load;
 pub(crate) mod names;
@@ -39,6 +40,7 @@ pub(crate) use applier::{
 };
 pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Choice, Found, find};
+pub(crate) use indexes::{Flushes, drop_indexes_but};
 pub(crate) use load::{LoadError, load, memory_for_input};
 pub(crate) use own_connection::{OwnConnection, connect_to_self};
 pub(crate) use save::{AtShutdown, Content, check_running, save, write_file};

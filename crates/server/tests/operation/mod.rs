@@ -15,6 +15,7 @@ mod key_permissions;
 mod long_work;
 mod maxmemory;
 mod old_data;
+mod old_indexes;
 mod put_back;
 mod redis_options;
 mod releases;

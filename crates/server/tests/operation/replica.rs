@@ -82,7 +82,7 @@ fn client(service: &Service) -> Connection {
     redis::Client::open(url).unwrap().get_connection().unwrap()
 }
 
-fn run(client: &mut Connection, line: &str) -> Result<String, String> {
+pub fn run(client: &mut Connection, line: &str) -> Result<String, String> {
     let mut words = line.split(' ');
     let mut command = redis::cmd(words.next().unwrap());
     let reply = command.arg(words.collect::<Vec<_>>()).query::<redis::Value>(client);
@@ -207,6 +207,24 @@ fn search_indexes_of_a_redis_are_taken_over() {
     apply(&["MULTI", "FLUSHALL", "_FT._CREATEIFNX later SCHEMA n NUMERIC", "EXEC"]);
     let names = run(&mut user, "FT._LIST").unwrap();
     assert!(names.contains("later") && !names.contains("books"), "{names}");
+}
+
+#[test]
+fn search_indexes_in_a_known_encoding_need_no_questions() {
+    let (service, (listener, port)) = (Service::start(&[]), source());
+    let mut user = client(&service);
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let snapshot = include_bytes!("../redis-stack-7.4/indexes.rdb");
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(snapshot);
+    replica.send(GETACK);
+    replica.await_offset(GETACK.len());
+    assert!(run(&mut user, "FT.SEARCH library @kind:{long}").unwrap().contains("book:1"));
+    let flush = format!("*1\r\n$8\r\nFLUSHALL\r\n{GETACK}");
+    replica.send(&flush);
+    replica.await_offset(GETACK.len() + flush.len());
+    assert!(!run(&mut user, "FT._LIST").unwrap().contains("books"));
 }
 
 #[test]

@@ -43,7 +43,11 @@ pub struct ModuleReader<'r, 'a> {
     body: Vec<u8>,
 }
 
-impl<'a> ModuleReader<'_, 'a> {
+impl<'r, 'a> ModuleReader<'r, 'a> {
+    pub(super) fn new(id: u64, reader: &'r mut Reader<'a>) -> ModuleReader<'r, 'a> {
+        ModuleReader { reader, version: version(id), body: Vec::new() }
+    }
+
     /// The version of the type that the writer had.
     pub fn version(&self) -> u16 {
         self.version
@@ -76,6 +80,10 @@ impl<'a> ModuleReader<'_, 'a> {
         Some(bytes.len())
     }
 
+    pub(super) fn end(&mut self) -> Option<()> {
+        self.field(END).map(drop)
+    }
+
     fn field(&mut self, kind: u64) -> Option<&mut Reader<'a>> {
         (self.reader.length()? == kind).then_some(self.reader)
     }
@@ -102,6 +110,10 @@ pub(super) fn name(id: u64) -> String {
     (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
 }
 
+pub(super) fn version(id: u64) -> u16 {
+    (id % (1 << VERSION_BITS)) as u16
+}
+
 /// The type with the name in this id, if the table has it.
 pub(super) fn known(id: u64) -> Option<ModuleType> {
     ModuleType::all().find(|it| (it.functions().rdb_id ^ id) >> VERSION_BITS == 0)
@@ -109,10 +121,9 @@ pub(super) fn known(id: u64) -> Option<ModuleType> {
 
 /// Reads what follows the id. `None` if it is malformed, or the type or its version is unknown.
 pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
-    let (module_type, version) = (known(id)?, (id % (1 << VERSION_BITS)) as u16);
-    let mut fields = ModuleReader { reader, version, body: Vec::new() };
+    let (module_type, mut fields) = (known(id)?, ModuleReader::new(id, reader));
     let state = (module_type.functions().read_rdb)(&mut fields)?;
-    fields.field(END)?;
+    fields.end()?;
     ModuleValue::new(module_type, state, fields.body)
 }
 

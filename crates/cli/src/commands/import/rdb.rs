@@ -8,13 +8,15 @@ use std::path::Path;
 
 use aryavarth::UnixMillis;
 use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_search::Definition;
+use aryavarth_values::catalog::{self, IndexEntry};
 use aryavarth_values::glob::Pattern;
 use aryavarth_values::rdb::{Entry, Item, RdbError, RdbReader, Value, entry_of_library};
 use aryavarth_values::types;
 use serde_json::json;
 
 use crate::arguments::Import;
-use crate::commands::definitions::Definitions;
+use crate::commands::definitions::{Definitions, title};
 use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
 use crate::commands::skipped::{OnSkipped, Skipped};
 use crate::commands::{Context, Location, import};
@@ -151,6 +153,7 @@ impl Loader<'_, '_> {
                     let entry = entry_of_library(code);
                     self.skipped.store_entry(&entry, &mut self.definitions, self.filler)?;
                 }
+                Item::Index(index) => self.store_index(index)?,
                 Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
                     self.store(*entry)?
                 }
@@ -164,6 +167,17 @@ impl Loader<'_, '_> {
             next = rdb.read().map_err(fail)?;
         }
         Ok(())
+    }
+
+    /// An index of Redis may have options that are missing here. The keys are copied without it.
+    fn store_index(&mut self, index: IndexEntry) -> Result<()> {
+        let (checked, index) = (Definition::of_entry(&index), &catalog::Entry::Index(index));
+        if let Err(error) = checked {
+            self.definitions.warn(index, &error.to_string().escape_debug().to_string());
+            self.skipped.other_data.push(title(index));
+            return Ok(());
+        }
+        self.skipped.store_entry(index, &mut self.definitions, self.filler)
     }
 
     fn matches(&self, key: &[u8]) -> bool {

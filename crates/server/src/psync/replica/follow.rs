@@ -14,7 +14,6 @@ use aryavarth_values::append_only::CommandsError;
 use aryavarth_values::rdb::RdbError;
 
 use super::expiry::Pace;
-use super::indexes::Flushes;
 use super::ledger::Ledger;
 use super::link::{Answer, Beat, Conversation, Input, Link};
 use super::room::Needed;
@@ -23,7 +22,7 @@ use super::stream::Stream;
 use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::proxy::replay::{self, Duty};
 use crate::psync::position::{Fit, Position};
-use crate::rdb_files::{Refused, cause_of};
+use crate::rdb_files::{Flushes, Refused, cause_of};
 use crate::server::Server;
 
 /// Time between two attempts to connect.

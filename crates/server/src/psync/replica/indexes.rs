@@ -1,4 +1,4 @@
-//! Takes over the search indexes of a Redis: if its snapshot has some, it is asked for their definitions.
+//! Asks a Redis for the definitions of its search indexes, if their encoding in its snapshot is unknown.
 //!
 //! The answers are newer than the snapshot. That does no harm, as the commands for indexes in the stream can
 //! be applied twice.
@@ -9,7 +9,6 @@ use aryavarth_client::{Connection, SearchIndex};
 use aryavarth_indexer::Definition;
 use aryavarth_resp::{Command, OwnedRequest, Value, cmd};
 use aryavarth_settings::Config;
-use aryavarth_write_path::Commands;
 
 use super::follow::Failure;
 use super::{Source, link, transport};
@@ -56,26 +55,4 @@ pub(super) fn ask(
         }
     }
     Ok(definitions)
-}
-
-/// A flush of any database drops all indexes of a Redis, and its stream does not say so.
-pub(super) struct Flushes {
-    /// Whether the master has had an index. Other masters keep the libraries that are definitions here.
-    pub has_search: bool,
-}
-
-impl Flushes {
-    /// `None` unless a command or a transaction drops the indexes. Otherwise those that it creates afterwards.
-    pub fn find(&mut self, packed: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let mut created: Option<Vec<Vec<u8>>> = None;
-        Commands::each(packed, |words, _| {
-            if words.is(0, "FT._CREATEIFNX") {
-                self.has_search = true;
-                created.iter_mut().for_each(|names| names.extend(words.get(1).map(Vec::from)));
-            } else if self.has_search && (words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB")) {
-                created = Some(Vec::new());
-            }
-        });
-        created
-    }
 }

@@ -14,10 +14,10 @@ use aryavarth_values::rdb::{Item, RdbReader, Unsupported};
 
 use super::Source;
 use super::follow::{Failure, check, check_flush, lacks_room};
-use super::indexes::{self, Flushes};
+use super::indexes;
 use super::link::{Conversation, Input};
 use super::room::Gauge;
-use crate::rdb_files::{Refused, commands_for, memory_for_input, spools_in};
+use crate::rdb_files::{Flushes, Refused, commands_for, memory_for_input, spools_in};
 use crate::replacement::Loader;
 use crate::server::Server;
 
@@ -45,7 +45,7 @@ pub(super) fn stage(
     let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
     while let Some(item) = contain("RDB stream", || snapshot.read()).map_err(panicked)?? {
         let offset = snapshot.offset();
-        if matches!(item, Item::Unsupported(Unsupported::SearchIndexes(_)))
+        if matches!(item, Item::Unsupported(Unsupported::SearchIndexes { .. }))
             && let Some(words) = snapshot.search_words()
         {
             flushes.has_search = true;
@@ -57,6 +57,7 @@ pub(super) fn stage(
             }
             continue;
         }
+        flushes.has_search |= matches!(item, Item::Index(_));
         match check_key(&item).and_then(|()| commands_for(item)) {
             Ok(commands) => commands
                 .iter()

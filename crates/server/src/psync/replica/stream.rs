@@ -10,12 +10,11 @@ use aryavarth_values::integer;
 
 use super::Master;
 use super::follow::{Failure, check_flush};
-use super::indexes::Flushes;
 use super::ledger::{Ledger, MARKER};
 use super::link::{Beat, Input};
 use super::round::Round;
 use crate::psync::position::{Fit, Position};
-use crate::rdb_files::{Applier, memory_for_input};
+use crate::rdb_files::{Applier, Flushes, drop_indexes_but, memory_for_input};
 use crate::server::Server;
 
 /// How `REPLCONF GETACK *` begins, with which the source asks for the offset.
@@ -101,7 +100,9 @@ impl<'s> Stream<'s> {
             let (demand, end) = self.read_unit()?;
             if let Demand::KeepIndexes(kept) = &demand {
                 self.flush(0)?;
-                self.drop_indexes_but(kept)?;
+                drop_indexes_but(self.server, kept).map_err(|error| {
+                    Failure::Differs(format!("its indexes were not dropped: {error}"))
+                })?;
             }
             *self.position = end;
             if matches!(demand, Demand::Acknowledgement) {
@@ -145,15 +146,6 @@ impl<'s> Stream<'s> {
             }
         })?;
         Ok((demand, end))
-    }
-
-    fn drop_indexes_but(&self, kept: &[Vec<u8>]) -> Result<(), Failure> {
-        let Server { catalog, data, primary, .. } = self.server;
-        let dropped = catalog.change(data, primary, |catalog| {
-            catalog.indexes.retain(|name, _| kept.contains(name));
-            Ok(())
-        });
-        dropped.map_err(|error| Failure::Differs(format!("its indexes were not dropped: {error}")))
     }
 
     /// Sends the batch, and waits until at most `in_flight` batches are not applied.

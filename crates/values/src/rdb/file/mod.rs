@@ -15,12 +15,13 @@ mod extent;
 mod input;
 mod module;
 mod pieces;
+mod search;
 mod stream_pieces;
 mod unsupported;
 mod writer;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufRead};
 
 use self::extent::{N, Part, pass};
@@ -30,6 +31,7 @@ use self::stream_pieces::SpooledStream;
 use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
+use crate::catalog::IndexEntry;
 
 pub use stream_pieces::Spool;
 pub use unsupported::Unsupported;
@@ -57,7 +59,7 @@ mod opcode {
 
 /// The type of arrays, since Redis 8.8.
 const ARRAY: u8 = 28;
-/// Maximum length of the definitions of search indexes whose words are read, in bytes.
+/// Maximum length of the definitions of search indexes that are read, in bytes.
 const MAX_SEARCH_DATA: usize = 16 << 20;
 /// Length of the header in bytes.
 const HEADER: usize = 9;
@@ -91,6 +93,8 @@ pub enum Item {
     Database(u64),
     /// The code of a library of functions.
     Library(Vec<u8>),
+    /// An index of the search module. It follows the libraries, which may have an older definition.
+    Index(IndexEntry),
     Entry(Box<Entry>),
     /// Further elements of the last entry, if the reader has [pieces](RdbReader::in_pieces). Only the last
     /// piece of a key has its deadline. The last piece of a stream has its counters, and no entries.
@@ -150,6 +154,10 @@ pub struct RdbReader<R> {
     keys_with_metadata: u64,
     /// What the search module has written, if that was the last data of a module.
     search_data: Option<Vec<u8>>,
+    /// The search indexes, until the libraries have ended.
+    indexes: Vec<Item>,
+    /// Items that were read, and are returned next.
+    queued: VecDeque<Item>,
     /// Set if the reader has pieces.
     create_spool: Option<Box<CreateSpool>>,
     /// The collection whose next piece follows.
@@ -188,6 +196,8 @@ impl<R: BufRead> RdbReader<R> {
             stream_database: 0,
             keys_with_metadata: 0,
             search_data: None,
+            indexes: Vec::new(),
+            queued: VecDeque::new(),
             create_spool: None,
             rest: None,
             spooled: None,
@@ -250,6 +260,9 @@ impl<R: BufRead> RdbReader<R> {
     /// # Errors
     /// [`RdbError`]. Nothing can be read after it.
     pub fn read(&mut self) -> Result<Option<Item>, RdbError> {
+        if let Some(item) = self.queued.pop_front() {
+            return Ok(Some(item));
+        }
         if self.has_ended {
             return self.read_end();
         }
@@ -265,9 +278,14 @@ impl<R: BufRead> RdbReader<R> {
             match self.input.byte()? {
                 opcode::END => {
                     self.has_ended = true;
-                    return self.read_end();
+                    self.queued.extend(self.indexes.drain(..));
+                    return self.read();
                 }
-                opcode::DATABASE => return Ok(Some(Item::Database(self.input.length()?))),
+                opcode::DATABASE => {
+                    let database = Item::Database(self.input.length()?);
+                    self.queued.extend(self.indexes.drain(..).chain([database]));
+                    return self.read();
+                }
                 opcode::LIBRARY => return Ok(Some(Item::Library(self.string()?))),
                 opcode::SECONDS => {
                     let seconds = i32::from_le_bytes(self.input.array()?);
@@ -283,14 +301,7 @@ impl<R: BufRead> RdbReader<R> {
                 opcode::IDLE => pass(&[N], &mut self.input)?,
                 opcode::FREQUENCY => self.input.pass(1)?,
                 opcode::MODULE => {
-                    let name = super::module::name(self.input.length()?);
-                    pass(&[N, N], &mut self.input)?;
-                    self.input.keep(MAX_SEARCH_DATA);
-                    let outline = module::pass(&mut self.input)?;
-                    let kept = self.input.kept().filter(|_| name == unsupported::SEARCH_INDEXES);
-                    self.search_data = kept.map(Vec::from);
-                    if outline.has_content {
-                        let data = Unsupported::of_module(name, outline.first_number);
+                    if let Some(data) = self.module_data()? {
                         return Ok(Some(Item::Unsupported(data)));
                     }
                 }
@@ -312,6 +323,25 @@ impl<R: BufRead> RdbReader<R> {
                 }
             }
         }
+    }
+
+    /// Reads the data of a module that belongs to no key. Returns what a load would lose.
+    fn module_data(&mut self) -> Result<Option<Unsupported>, RdbError> {
+        let id = self.input.length()?;
+        pass(&[N, N], &mut self.input)?;
+        self.input.keep(MAX_SEARCH_DATA);
+        let outline = module::pass(&mut self.input)?;
+        let is_search = super::module::name(id) == unsupported::SEARCH_INDEXES;
+        let kept = self.input.kept().filter(|_| is_search);
+        // Redis saves all indexes together. Further lists must not add up in memory.
+        if self.indexes.is_empty()
+            && let Some(indexes) = kept.and_then(|bytes| search::read(id, bytes))
+        {
+            self.indexes = indexes;
+            return Ok(None);
+        }
+        self.search_data = kept.map(Vec::from);
+        Ok(outline.has_content.then(|| Unsupported::of_module(id, outline.first_number)))
     }
 
     /// Reports each sum of unsupported data, and then checks the checksum.

@@ -2,14 +2,18 @@
 
 use std::fmt;
 
+use crate::rdb::module;
+
 /// The type with which the search module of Redis writes its indexes, after their number.
 pub(super) const SEARCH_INDEXES: &str = "ft_index0";
 
 /// Data that a load would lose. The keys can be read without it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsupported {
-    /// This number of search indexes.
-    SearchIndexes(u64),
+    /// Search indexes whose encoding is unknown, with its version.
+    SearchIndexes { count: u64, version: u16 },
+    /// A part of a search index. The index follows without it.
+    PartOfIndex { index: Vec<u8>, part: &'static str },
     /// Other data of a module, with the name of its type.
     ModuleData(String),
     /// What modules have attached to this number of keys.
@@ -19,9 +23,12 @@ pub enum Unsupported {
 }
 
 impl Unsupported {
-    pub(super) fn of_module(name: String, first_number: Option<u64>) -> Unsupported {
+    pub(super) fn of_module(id: u64, first_number: Option<u64>) -> Unsupported {
+        let (name, version) = (module::name(id), module::version(id));
         match first_number {
-            Some(count @ 1..) if name == SEARCH_INDEXES => Unsupported::SearchIndexes(count),
+            Some(count @ 1..) if name == SEARCH_INDEXES => {
+                Unsupported::SearchIndexes { count, version }
+            }
             _ => Unsupported::ModuleData(name),
         }
     }
@@ -30,8 +37,13 @@ impl Unsupported {
 impl fmt::Display for Unsupported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unsupported::SearchIndexes(1) => f.write_str("1 search index"),
-            Unsupported::SearchIndexes(count) => write!(f, "{count} search indexes"),
+            Unsupported::SearchIndexes { count, version } => {
+                let noun = if *count == 1 { "index" } else { "indexes" };
+                write!(f, "{count} search {noun} in an unknown encoding (version {version})")
+            }
+            Unsupported::PartOfIndex { index, part } => {
+                write!(f, "{part} of the search index \"{}\"", index.escape_ascii())
+            }
             Unsupported::ModuleData(name) => write!(f, "the data of the module type {name}"),
             Unsupported::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
             Unsupported::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),

@@ -1,0 +1,136 @@
+//! The fields of a saved index.
+//!
+//! ```text
+//!  name │ 0, or 1 and path │ kind │ flags │ place among the sortable fields │ options of the kind
+//! ```
+
+use super::{Words, counted, one_of, text};
+use crate::rdb::module::ModuleReader;
+
+const TEXT: u64 = 0x1;
+const NUMERIC: u64 = 0x2;
+const GEO: u64 = 0x4;
+const TAG: u64 = 0x8;
+const VECTOR: u64 = 0x10;
+const GEOSHAPE: u64 = 0x20;
+
+/// In an order that Redis accepts, as a definition may return to it.
+const FLAGS: [(&str, u64); 7] = [
+    ("NOSTEM", 0x2),
+    ("WITHSUFFIXTRIE", 0x40),
+    ("INDEXEMPTY", 0x100),
+    ("INDEXMISSING", 0x200),
+    ("SORTABLE", 0x1),
+    ("UNF", 0x20),
+    ("NOINDEX", 0x4),
+];
+const IS_PHONETIC: u64 = 0x8;
+/// Follows from the path.
+const HAS_UNORDERED_VALUES: u64 = 0x80;
+/// Tags have flags of their own.
+const IS_CASE_SENSITIVE: u64 = 0x1;
+
+const FLAT: u64 = 0;
+const HNSW: u64 = 1;
+/// A buffer in front of another algorithm.
+const TIERED: u64 = 2;
+/// Redis saves this `EF_RUNTIME` if none was given. The graphs here have their own default.
+const DEFAULT_EFFORT: u64 = 10;
+
+pub(super) struct Field {
+    kind: u64,
+    flags: u64,
+    /// Never empty.
+    words: Words,
+}
+
+impl Field {
+    pub(super) fn is_phonetic(&self) -> bool {
+        self.flags & IS_PHONETIC != 0
+    }
+
+    /// Whether a word after this field could be taken for one of its options.
+    fn may_take(&self, word: &[u8]) -> bool {
+        let own: &[&str] = match self.kind {
+            TEXT => &["WEIGHT", "PHONETIC"],
+            TAG => &["SEPARATOR", "CASESENSITIVE"],
+            _ => &[],
+        };
+        let mut options = FLAGS.iter().map(|(name, _)| name).chain(own);
+        options.any(|option| option.as_bytes().eq_ignore_ascii_case(word))
+    }
+}
+
+/// `SCHEMA`, and the words of all fields.
+pub(super) fn schema(fields: Vec<Field>) -> Words {
+    let (mut words, mut fields) = (vec![Vec::from("SCHEMA")], fields.into_iter().peekable());
+    while let Some(field) = fields.next() {
+        let is_ambiguous = fields.peek().is_some_and(|next| field.may_take(&next.words[0]));
+        words.extend(field.words);
+        if is_ambiguous {
+            // The form in which `FT.ALTER` stores such a field.
+            words.extend(["SCHEMA", "ADD"].map(Vec::from));
+        }
+    }
+    words
+}
+
+pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
+    let name = text(from)?;
+    let mut words = match from.unsigned()? {
+        0 => vec![name],
+        _ => vec![text(from)?, "AS".into(), name],
+    };
+    let (kind, flags, _place) = (from.unsigned()?, from.unsigned()?, from.unsigned()?);
+    words.extend(match kind {
+        TEXT => {
+            let (_number, weight) = (from.unsigned()?, from.double()?);
+            vec!["TEXT".into(), "WEIGHT".into(), weight.to_string().into()]
+        }
+        NUMERIC => vec!["NUMERIC".into()],
+        GEO => vec!["GEO".into()],
+        TAG => tag(from)?,
+        VECTOR => vector(from)?,
+        GEOSHAPE => vec!["GEOSHAPE".into(), one_of("FLAT SPHERICAL", from)?],
+        _ => return None,
+    });
+    let mut unknown = flags & !(IS_PHONETIC | HAS_UNORDERED_VALUES);
+    for (name, flag) in FLAGS.into_iter().filter(|(_, flag)| flags & flag != 0) {
+        words.push(name.into());
+        unknown &= !flag;
+    }
+    (unknown == 0).then_some(Field { kind, flags, words })
+}
+
+fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
+    let (flags, separator) = (from.unsigned()?, from.string()?);
+    let mut words = vec!["TAG".into(), "SEPARATOR".into(), separator.into_owned()];
+    words.extend((flags & IS_CASE_SENSITIVE != 0).then(|| "CASESENSITIVE".into()));
+    Some(words)
+}
+
+/// The encoding lacks `EPSILON`: Redis, too, continues with the default.
+fn vector(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
+    let number = |name: &str, value: u64| [Vec::from(name), value.to_string().into()];
+    let (_bytes, algorithm) = (from.unsigned()?, from.unsigned()?);
+    let name = match algorithm {
+        FLAT => "FLAT",
+        TIERED if from.unsigned()? == HNSW => from.unsigned().map(|_threshold| "HNSW")?,
+        _ => return None,
+    };
+    let mut options = vec!["TYPE".into(), one_of("FLOAT32 FLOAT64 BFLOAT16 FLOAT16", from)?];
+    options.extend(number("DIM", from.unsigned()?));
+    options.extend(["DISTANCE_METRIC".into(), one_of("L2 IP COSINE", from)?]);
+    let (_has_several, _capacity) = (from.unsigned()?, from.unsigned()?);
+    if algorithm == FLAT {
+        let _block_size = from.unsigned()?;
+    } else {
+        options.extend(number("M", from.unsigned()?));
+        options.extend(number("EF_CONSTRUCTION", from.unsigned()?));
+        match from.unsigned()? {
+            DEFAULT_EFFORT => {}
+            effort => options.extend(number("EF_RUNTIME", effort)),
+        }
+    }
+    Some(std::iter::once("VECTOR".into()).chain(counted(name, options)).collect())
+}

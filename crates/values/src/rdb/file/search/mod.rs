@@ -1,0 +1,129 @@
+//! Turns the index definitions that the search module of Redis saves into arguments of `FT.CREATE`.
+//!
+//! ```text
+//!  count │ index │ index │ …
+//!  index   name │ flags │ count, field … │ rule │ [stop words] │ [synonyms] │ lifetime │ aliases
+//! ```
+//!
+//! The files have no indexed data: Redis, too, builds its indexes from the keys.
+
+mod field;
+
+use super::{Item, Unsupported};
+use crate::catalog::IndexEntry;
+use crate::rdb::module::ModuleReader;
+use crate::rdb::string::Reader;
+
+/// The encoding of Redis Stack 7.2 and 7.4. Others are refused, as no test has a file with them.
+const VERSION: u16 = 23;
+/// Maximum memory of all decoded definitions, in bytes.
+const MAX_MEMORY: usize = 64 << 20;
+/// Estimated memory of an element of a list, such as a field with its words, in bytes.
+const ELEMENT_BYTES: usize = 256;
+
+const HAS_OFFSETS: u64 = 0x1;
+const HAS_FIELD_MASKS: u64 = 0x2;
+const HAS_STOP_WORDS: u64 = 0x8;
+const HAS_FREQUENCIES: u64 = 0x10;
+const HAS_BYTE_OFFSETS: u64 = 0x40;
+const IS_WIDE: u64 = 0x80;
+const HAS_SYNONYMS: u64 = 0x100;
+const IS_TEMPORARY: u64 = 0x200;
+/// The unnamed flags repeat what the fields say, or concern only the first scan of the keys.
+const KNOWN_FLAGS: u64 = 0xf_ffff;
+
+/// In the order of their numbers.
+const LANGUAGES: &str = "english arabic basque catalan chinese danish dutch finnish french german \
+    greek hindi hungarian italian indonesian irish lithuanian nepali norwegian portuguese romanian \
+    russian spanish swedish tamil turkish armenian serbian yiddish";
+
+type Words = Vec<Vec<u8>>;
+
+/// The indexes in the data of the module type `id`, and what they lose. `None` if the encoding is
+/// unknown.
+pub(super) fn read(id: u64, bytes: &[u8]) -> Option<Vec<Item>> {
+    let mut room = MAX_MEMORY;
+    let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
+    let mut reader = Reader::charged(bytes, MAX_MEMORY, &mut take);
+    let mut from = ModuleReader::new(id, &mut reader);
+    if from.version() != VERSION {
+        return None;
+    }
+    let items = list(&mut from, index)?;
+    from.end()?;
+    Some(items.into_iter().flatten().collect())
+}
+
+fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<Item>> {
+    let name = text(from)?;
+    let flags = from.unsigned().filter(|flags| flags & !KNOWN_FLAGS == 0)?;
+    let has = |flag| flags & flag != 0;
+    let fields = list(from, field::read)?;
+    let mut words = rule(from)?;
+    let hints = [
+        ("MAXTEXTFIELDS", has(IS_WIDE)),
+        ("NOOFFSETS", !has(HAS_OFFSETS)),
+        ("NOHL", has(HAS_OFFSETS) && !has(HAS_BYTE_OFFSETS)),
+        ("NOFIELDS", !has(HAS_FIELD_MASKS)),
+        ("NOFREQS", !has(HAS_FREQUENCIES)),
+    ];
+    words.extend(those_set(hints).map(Vec::from));
+    if has(HAS_STOP_WORDS) {
+        words.extend(counted("STOPWORDS", list(from, |from| from.string().map(Vec::from))?));
+    }
+    if has(HAS_SYNONYMS) {
+        list(from, |from| text(from).and_then(|_word| list(from, text)))?;
+    }
+    let _lifetime = from.unsigned()?;
+    let aliases = list(from, text)?.into_iter().collect();
+    let lost = those_set([
+        ("the synonyms", has(HAS_SYNONYMS)),
+        ("the option TEMPORARY", has(IS_TEMPORARY)),
+        ("the option PHONETIC", fields.iter().any(field::Field::is_phonetic)),
+    ]);
+    let lost = lost.map(|part| Unsupported::PartOfIndex { index: name.clone(), part });
+    let mut items: Vec<Item> = lost.map(Item::Unsupported).collect();
+    words.extend(field::schema(fields));
+    items.push(Item::Index(IndexEntry { name, aliases, words }));
+    Some(items)
+}
+
+/// The options that select the keys, and give them a language and a score.
+fn rule(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
+    let mut words = vec!["ON".into(), text(from)?];
+    words.extend(counted("PREFIX", list(from, text)?));
+    for option in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"] {
+        if from.unsigned()? != 0 {
+            words.extend([option.into(), text(from)?]);
+        }
+    }
+    words.extend(["SCORE".into(), from.double()?.to_string().into()]);
+    words.extend(["LANGUAGE".into(), one_of(LANGUAGES, from)?]);
+    Some(words)
+}
+
+/// Reads a count, and that many elements.
+fn list<T>(
+    from: &mut ModuleReader<'_, '_>,
+    element: impl Fn(&mut ModuleReader<'_, '_>) -> Option<T>,
+) -> Option<Vec<T>> {
+    (0..from.unsigned()?).map(|_| from.charge(ELEMENT_BYTES).and_then(|()| element(from))).collect()
+}
+
+/// Reads a string that ends with a zero byte.
+fn text(from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
+    from.string()?.strip_suffix(b"\0").map(Vec::from)
+}
+
+/// Reads a number, and returns the name at that place.
+fn one_of(names: &str, from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
+    names.split(' ').nth(usize::try_from(from.unsigned()?).ok()?).map(Vec::from)
+}
+
+fn counted(option: &str, list: Words) -> impl Iterator<Item = Vec<u8>> {
+    [option.into(), list.len().to_string().into()].into_iter().chain(list)
+}
+
+fn those_set<const N: usize>(options: [(&str, bool); N]) -> impl Iterator<Item = &str> {
+    options.into_iter().filter_map(|(name, is_set)| is_set.then_some(name))
+}
