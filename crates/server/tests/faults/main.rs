@@ -13,6 +13,7 @@ mod crash;
 mod divided;
 #[path = "../support/embedded.rs"]
 mod embedded;
+mod flush;
 mod full_disk;
 mod machine;
 mod replacement;

@@ -50,7 +50,9 @@ pub fn remove_led(
         for queue_id in write_queues.queue_ids() {
             write_queues.of(queue_id).lock().clear_summaries();
         }
-        data.databases.elements().clear()?;
+        // Both make the removals durable, but a new manifest costs two more syncs.
+        let elements = data.databases.elements();
+        if elements.is_empty() { data.store.sync() } else { elements.clear() }?;
     }
     // Expired keys count until they are swept.
     data.store.sweep_expired()?;

@@ -1,0 +1,28 @@
+//! What `FLUSHALL` asks of the disk. Test fixtures run it after each test.
+
+use aryavarth::Durability;
+use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
+use redis::Value;
+
+use crate::machine::{Machine, run};
+
+#[test]
+fn a_flush_of_small_values_is_durable_without_a_new_manifest() {
+    for durability in [Durability::Always, Durability::Os] {
+        let disk = SimDisk::new();
+        let machine = Machine::start(&disk, durability);
+        let mut client = machine.client();
+        let renames = || disk.trace().iter().filter(|call| call.kind == CallKind::Rename).count();
+        let keys_after_power_cut = || {
+            let machine = Machine::start(&disk.crashed_image(CrashPlan::LoseUnsynced), durability);
+            run(&mut machine.client(), "DBSIZE").unwrap()
+        };
+        run(&mut client, "SET a 1").unwrap();
+        run(&mut client, "WAITAOF 1 0 0").unwrap();
+        assert_eq!(keys_after_power_cut(), Value::Int(1));
+        let before = renames();
+        run(&mut client, "FLUSHALL").unwrap();
+        assert_eq!(renames(), before);
+        assert_eq!(keys_after_power_cut(), Value::Int(0));
+    }
+}
