@@ -159,6 +159,11 @@ pub fn mapped_files() -> u64 {
     kibibytes("/proc/self/status", "RssFile:")
 }
 
+/// Resident bytes that the operating system cannot take back: all but the [`mapped_files`].
+pub fn needed_memory() -> u64 {
+    resident_memory().saturating_sub(mapped_files())
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CpuTime {
     /// In user mode.

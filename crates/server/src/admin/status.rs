@@ -50,6 +50,8 @@ fn process_object() -> Value {
         "id": std::process::id(),
         "processor_seconds": usage.cpu.total().as_secs_f64(),
         "resident_bytes": usage.resident,
+        "needed_bytes": process::needed_memory(),
+        "page_cache_bytes": process::mapped_files(),
         "open_files": usage.open_files,
         "most_files": usage.most_files,
     })

@@ -1,5 +1,6 @@
 """Scenarios of the pages that show what a single server does, and of the login."""
 
+import os
 import re
 import shlex
 import subprocess
@@ -24,7 +25,7 @@ def overview_without_login(tab, server):
     expect(memory).to_have_attribute("aria-valuenow", "0")
     memory.press("ArrowRight")
     expect(memory).to_have_attribute("aria-valuenow", "1")
-    expect(memory).to_have_attribute("aria-valuetext", re.compile(r"resident [\d.]+ MiB"))
+    expect(memory).to_have_attribute("aria-valuetext", re.compile(r"needed [\d.]+ MiB"))
     tab.look("overview")
     for title, hint in (("Top keys", "the busiest keys"), ("Clients", "addresses"), ("Keys", "keys"),
                         ("Streams", "streams"), ("Prompt", "the prompt")):
@@ -87,6 +88,17 @@ def top_keys(tab, server):
     tab.look("top-keys")
     tab.rows("Busiest keys").get_by_role("link", name="user:7", exact=True).click()
     expect(tab.main.locator("pre")).to_have_text("x" * 7)
+
+
+def memory_without_page_cache(tab, server):
+    for key in range(128):
+        server.run("SET", key, os.urandom(1 << 20))
+    # A read maps the pages of the log.
+    for key in range(128):
+        server.run("GET", key)
+    tab.shows(re.compile(r"Memory\s*\d\d?(\.\d+)? MiB\s*\+ \d{3}(\.\d+)? MiB reclaimable"))
+    tab.look("memory")
+    server.run("FLUSHALL")
 
 
 def server_without_password(tab, server):

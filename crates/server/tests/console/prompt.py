@@ -9,6 +9,13 @@ def enter(tab, line, reply):
     expect(tab.page.get_by_role("log").locator(".entry > :not(.typed)").last).to_contain_text(reply)
 
 
+def suggested_command_without_password(tab, server):
+    tab.open("Prompt")
+    enter(tab, tab.page.get_by_label("Command").get_attribute("placeholder"), "OK")
+    assert server.run("GET", "greeting") == b"hello world"
+    tab.click("Log out")
+
+
 def typed_commands(tab, server):
     tab.log_in()
     tab.open("Prompt")

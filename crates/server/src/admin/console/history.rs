@@ -27,7 +27,7 @@ const SHOWN_KEYS: usize = 20;
 
 /// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
 /// Add new ones at the end.
-pub const COLUMNS: [&str; 21] = [
+pub const COLUMNS: [&str; 23] = [
     "time",
     "commands",
     "reads",
@@ -49,6 +49,8 @@ pub const COLUMNS: [&str; 21] = [
     "disk_reads",
     "disk_waits",
     "hit_percent",
+    "needed",
+    "page_cache",
 ];
 
 #[derive(Default)]
@@ -178,6 +180,8 @@ impl Totals {
             rate(store.disk_reads.saturating_sub(last.store.disk_reads)),
             rate(disk_waits),
             hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
+            size(process::needed_memory()),
+            size(process::mapped_files()),
         ];
         point.to_vec()
     }

@@ -85,7 +85,7 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     let (store, keys) = (server.data.store_stats(), server.data.databases().key_count());
     let clients = server.data.memory().total() as u64;
     // The operating system frees mapped memory when it needs some.
-    let resident = process::resident_memory().saturating_sub(process::mapped_files());
+    let resident = process::needed_memory();
     let counted = server.data.counted_bytes();
     let used = counted.unwrap_or(store.index_bytes + clients);
     let dataset = counted.unwrap_or(store.live_bytes);
@@ -152,7 +152,7 @@ fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     let (index, clients) =
         (server.data.store_stats().index_bytes, server.data.memory().total() as u64);
     // The operating system frees mapped memory when it needs some.
-    let own = process::resident_memory().saturating_sub(process::mapped_files());
+    let own = process::needed_memory();
     let machine = system::total_memory();
     let mut text = String::new();
     if machine > 0 && own > machine / 4 * 3 {

@@ -15,8 +15,8 @@ const CHARTS = [
   { title: "Throughput", unit: format.rate, lines: [["commands", "commands"], ["reads", "reads"], ["writes", "writes"]] },
   { title: "Read latency", unit: format.micros, lines: [["read_p99", "p99"], ["read_p50", "median"]] },
   { title: "Write latency", unit: format.micros, lines: [["write_p99", "p99"], ["write_p50", "median"]] },
-  { title: "Memory", unit: format.size, lines: [["resident", "resident"], ["index", "index"], ["client_buffers", "clients"]] },
-  { title: "Record cache", unit: format.size, lines: [["cache", "size"]] },
+  { title: "Memory", unit: format.size, lines: [["needed", "needed"], ["index", "index"], ["client_buffers", "clients"]] },
+  { title: "Caches", unit: format.size, lines: [["cache", "record cache"], ["page_cache", "page cache (reclaimable)"]] },
   { title: "Disk", unit: format.size, lines: [["log", "log"], ["live", "live data"]] },
   { title: "Compaction", unit: format.size, lines: [["stale", "stale data"], ["compaction_debt", "backlog"]] },
   { title: "Hit ratio", unit: format.percent, lines: [["hit_percent", "requests served from memory"]] },
@@ -69,7 +69,8 @@ function summary(status, nodes, cluster) {
       ["Write p99", format.micros(newest("write_p99")), `reads ${format.micros(newest("read_p99"))}`],
       status.cluster ? ["Keys", ...keysOf(cluster)]
         : ["Keys", format.count(store.keys), `${format.size(store.live_bytes)} of data`],
-      ["Memory", format.size(newest("resident") ?? status.process.resident_bytes), `index ${format.size(newest("index") ?? store.index_bytes)}`],
+      ["Memory", format.size(newest("needed") ?? status.process.needed_bytes),
+        `+ ${format.size(newest("page_cache") ?? status.process.page_cache_bytes)} reclaimable`],
       ["Hit ratio", format.percent(newest("hit_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
       status.cluster ? ["Disk", format.size(newest("log")), `${format.size(store.disk_free_bytes)} free here`]
         : ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],

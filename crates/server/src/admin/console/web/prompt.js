@@ -6,7 +6,7 @@ import { button, field, h, note } from "./dom.js";
 import * as format from "./format.js";
 import { isJson, showValue } from "./json.js";
 import { databases } from "./keys.js";
-import { needsLogin, needsPermission } from "./login.js";
+import { needsPermission } from "./login.js";
 
 // Lines of the history, commands on the page, and values and bytes of one reply.
 const MAX_HISTORY = 200;
@@ -57,6 +57,8 @@ export function prompt(page) {
 
   // Each line has its own connection, so the page keeps the database.
   async function answer(line) {
+    // Only a server without a password shows the prompt before a login. If that fails, reads still work.
+    if (!page.session.logged_in) await page.logInWithoutPassword().catch(() => {});
     const [, chosen] = line.match(/^select\s+(\d+)$/i) ?? [];
     if (chosen === undefined) return runLine(Number(database.value), fromText(line));
     if (Number(chosen) >= page.session.databases) throw new Error("ERR DB index is out of range");
@@ -112,7 +114,7 @@ export function prompt(page) {
   });
   page.show("Prompt",
     note("Commands on keys and indexes, and reports such as INFO, with the quotes of redis-cli. The arrow keys recall earlier lines."),
-    !page.session.logged_in && needsLogin(), output,
+    output,
     h("form", { class: "toolbar prompt", onsubmit: submit }, field("Command", input), field("Database", database),
       h("button", { class: "primary" }, "Run"), button("Clear", () => output.replaceChildren())));
   input.focus();
