@@ -1,5 +1,5 @@
 //! Addresses of servers: `HOST:PORT`, or `redis[s]://[user:password@]host[:port][/database]`.
-//! `valkey[s]://` means the same.
+//! `valkey[s]://` means the same. A number alone is a port on this machine.
 
 use std::fmt;
 
@@ -8,6 +8,7 @@ use percent_encoding::percent_decode_str;
 
 /// The default port of Redis.
 const DEFAULT_PORT: u16 = 6379;
+const LOCAL_HOST: &str = "127.0.0.1";
 
 /// The address of a server, and the other parts of its URL. `Display` and `Debug` omit the
 /// password.
@@ -27,7 +28,7 @@ pub struct Address {
 impl Address {
     /// The default address of a local server.
     pub fn local() -> Address {
-        Address::plain("127.0.0.1", DEFAULT_PORT)
+        Address::plain(LOCAL_HOST, DEFAULT_PORT)
     }
 
     /// Parses an address. The error does not contain `text`, which may have a password.
@@ -127,6 +128,10 @@ fn decode(part: &str) -> Result<Option<String>, String> {
     Ok((!text.is_empty()).then(|| text.into_owned()))
 }
 
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 fn from_host_and_port(text: &str) -> Result<Address, String> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {
@@ -138,6 +143,8 @@ fn from_host_and_port(text: &str) -> Result<Address, String> {
         None => match text.split_once(':') {
             Some((host, port)) if !port.is_empty() => (host, Some(port)),
             Some(_) => (text, None),
+            // The resolver would take the number for an IPv4 address.
+            None if is_number(text) => (LOCAL_HOST, Some(text)),
             None => (text, Some("")),
         },
     };
@@ -177,6 +184,17 @@ mod tests {
             assert_eq!(place(text), (host.to_owned(), port), "{text}");
         }
         for wrong in ["", ":1", "h:", "h:0", "h:65536", "h:x", "[::1", "[::1]7", "u@h:1", "h/0"] {
+            assert!(Address::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_number_is_a_port_on_this_machine() {
+        for text in ["7000", "07000", "redis://7000/1"] {
+            assert_eq!(place(text), ("127.0.0.1".to_owned(), 7000), "{text}");
+        }
+        assert_eq!(place("7000a"), ("7000a".to_owned(), 6379));
+        for wrong in ["0", "65536", "2130706433", "99999999999999999999999"] {
             assert!(Address::parse(wrong).is_err(), "{wrong}");
         }
     }
