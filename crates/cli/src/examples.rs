@@ -156,6 +156,7 @@ The exit code is 1 if a reply was an error.
 Examples:
   aryavarth cli
   aryavarth --addr db.example:6379 cli SET username john EX 60
+  aryavarth cli -h db.example -p 7000 -n 2 --scan --pattern 'user:*'
   aryavarth cli --repeat forever --interval 1s INFO keyspace
   aryavarth cli -x SET photo < photo.jpg
   printf 'SET a 1\\nGET a\\n' | aryavarth cli

@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     if words.next().is_some_and(|program| redis_cli::is_name(&program)) {
         return redis_cli::run(words.collect());
     }
-    match Arguments::read() {
+    match Arguments::read(given()) {
         Ok(arguments) => run(arguments),
         Err(error) => failure::misused(&error),
     }

@@ -21,6 +21,12 @@ pub fn given() -> &'static [OsString] {
     GIVEN.get_or_init(|| std::env::args_os().collect())
 }
 
+/// Replaces the `--version` of clap, to add the `-v` of the programs of Redis.
+pub fn version_option() -> clap::Arg {
+    let option = clap::Arg::new("version").long("version").short('V').short_alias('v');
+    option.action(clap::ArgAction::Version).help("Print version")
+}
+
 /// Overwrites the secret values of options, and logins and queries in URLs. `secrets_of` gets the
 /// name of an option without dashes. Does nothing on a system without the `/proc` of Linux.
 pub fn hide_secrets(secrets_of: impl Fn(&[u8]) -> SecretValues) {

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use aryavarth_cluster::{NodeError, Start};
-use aryavarth_exit::arguments::{SecretValues, given, hide_secrets};
+use aryavarth_exit::arguments::{SecretValues, given, hide_secrets, version_option};
 use aryavarth_exit::command_line::quoted;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{
@@ -80,7 +80,8 @@ fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error
     let command = clap::Command::new("aryavarth-server")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Serve a store to Redis clients; the same as `aryavarth serve`")
-        .arg(json);
+        .disable_version_flag(true)
+        .args([json, version_option()]);
     let matches = standalone(command).try_get_matches_from(given())?;
     Ok((ServerArguments::from_arg_matches(&matches)?, Style::of(matches.get_flag("json"))))
 }

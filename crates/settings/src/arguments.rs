@@ -7,6 +7,7 @@
 //! The command line parses the same arguments, so that its help, completions and errors need no
 //! server.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -15,11 +16,32 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 
+use super::aliases::{ALIASES, Alias};
+use super::redis::SYNONYMS;
 use super::setting::{Flag, flags};
 
 /// Settings that are options of all commands of `aryavarth`. Their defaults there are not those of
 /// a server, so only values from the command line count.
 const SHARED: [&str; 2] = ["dir", "durability"];
+
+/// Settings whose value may be several arguments, as for `redis-server`: `--save 60 1`.
+const OF_SEVERAL_WORDS: [&str; 7] = [
+    "bind",
+    "client-output-buffer-limit",
+    "latency-tracking-info-percentiles",
+    "replicaof",
+    "save",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
+];
+
+/// The arguments that are neither an option nor the first word of its value.
+const WORDS: &str = "words";
+
+/// It does not repeat the word, which may be a part of a password.
+const STRAY_WORD: &str = "an argument belongs to no option: quote a value with spaces, and name a \
+    TOML file with --config. For a redis.conf, start aryavarth-server through a link named \
+    redis-server\n";
 
 /// The help heading of the options for a node of a cluster.
 const CLUSTER: &str = "A node of a cluster";
@@ -50,7 +72,8 @@ pub struct ServerArguments {
 pub fn standalone(command: clap::Command) -> clap::Command {
     let address = Arg::new("addr")
         .long("addr")
-        .value_name("HOST:PORT")
+        .short_alias('p')
+        .value_name("[HOST:]PORT")
         .help("Address to listen on for clients: the same as --bind and --port");
     let shared = flags().filter(|flag| SHARED.contains(&flag.name)).map(argument);
     ServerArguments::augment_args(command.arg(address).args(shared))
@@ -62,7 +85,8 @@ fn own_flags() -> impl Iterator<Item = Flag> {
 
 fn argument(flag: Flag) -> Arg {
     let help = format!("{} [default: {}]", flag.help, flag.default);
-    let argument = Arg::new(flag.name).long(flag.name).help(help);
+    let synonyms = SYNONYMS.iter().filter(|(_, usual)| *usual == flag.name).map(|(name, _)| *name);
+    let argument = Arg::new(flag.name).long(flag.name).aliases(synonyms).help(help);
     if matches!(flag.name, "cluster" | "replicated") {
         return argument
             .num_args(0..=1)
@@ -72,6 +96,10 @@ fn argument(flag: Flag) -> Arg {
             .help_heading(CLUSTER);
     }
     argument.value_name("VALUE").help_heading(flag.heading).allow_hyphen_values(true)
+}
+
+fn alias_argument(alias: &Alias) -> Arg {
+    Arg::new(alias.name).long(alias.name).value_name("VALUE").conflicts_with(alias.of).hide(true)
 }
 
 impl Args for ServerArguments {
@@ -90,7 +118,10 @@ impl Args for ServerArguments {
             .action(ArgAction::SetTrue)
             .conflicts_with("check-health")
             .help("Check the names, values and combinations of these settings, and exit");
-        membership_arguments(command.args([file, check, validate])).args(own_flags().map(argument))
+        membership_arguments(command.args([file, check, validate]))
+            .args(own_flags().map(argument))
+            .args(ALIASES.iter().map(alias_argument))
+            .arg(Arg::new(WORDS).action(ArgAction::Append).hide(true))
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -151,11 +182,7 @@ impl FromArgMatches for ServerArguments {
             self.task = Task::CheckConfig;
         }
         self.read_membership(matches)?;
-        for flag in own_flags() {
-            if let Some(value) = matches.get_one::<String>(flag.name) {
-                self.flags.push((flag.name.to_owned(), value.clone()));
-            }
-        }
+        self.read_settings(matches)?;
         self.read_address(matches)?;
         for name in SHARED {
             let given = matches.try_get_raw(name).ok().flatten();
@@ -170,6 +197,23 @@ impl FromArgMatches for ServerArguments {
 }
 
 impl ServerArguments {
+    fn read_settings(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        let positions = matches.indices_of(WORDS).into_iter().flatten();
+        let mut words: BTreeMap<usize, &String> =
+            positions.zip(matches.get_many(WORDS).into_iter().flatten()).collect();
+        for name in ALIASES.iter().map(|it| it.name).chain(own_flags().map(|it| it.name)) {
+            let Some(mut value) = matches.get_one::<String>(name).cloned() else { continue };
+            if let Some(first) = matches.index_of(name).filter(|_| OF_SEVERAL_WORDS.contains(&name))
+            {
+                for word in (first + 1..).map_while(|position| words.remove(&position)) {
+                    value.extend([" ", word]);
+                }
+            }
+            self.flags.push((name.to_owned(), value));
+        }
+        if words.is_empty() { Ok(()) } else { Err(wrong(STRAY_WORD.to_owned())) }
+    }
+
     fn read_membership(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         if matches.get_flag("init") {
             let shards = match matches.get_one::<u16>("shards") {
@@ -198,14 +242,24 @@ impl ServerArguments {
             return Ok(());
         }
         let Some(address) = matches.get_one::<String>("addr") else { return Ok(()) };
-        if let Some(other) = ["bind", "port"].iter().find(|name| matches.contains_id(name)) {
+        let is_port = address.bytes().all(|byte| byte.is_ascii_digit());
+        let settings: &[&str] = if is_port { &["port"] } else { &["bind", "port"] };
+        if let Some(other) = settings.iter().find(|name| matches.contains_id(name)) {
             let text = format!("--addr and --{other} exclude each other\n");
             return Err(clap::Error::raw(ErrorKind::ArgumentConflict, text));
         }
-        let (host, port) = address.rsplit_once(':').ok_or_else(|| {
-            wrong(format!("--addr {address}: write the address to listen on as HOST:PORT\n"))
-        })?;
+        if is_port {
+            self.flags.push(("port".to_owned(), address.clone()));
+            return Ok(());
+        }
+        let (host, port) =
+            address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).ok_or_else(|| {
+                wrong(format!(
+                    "--addr {address}: write the address to listen on as HOST:PORT or PORT\n"
+                ))
+            })?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
+        let host = if host == "localhost" { "127.0.0.1 -::1" } else { host };
         self.flags.push(("bind".to_owned(), host.to_owned()));
         self.flags.push(("port".to_owned(), port.to_owned()));
         Ok(())
@@ -246,6 +300,7 @@ fn wrong(text: String) -> clap::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Config, SETTINGS, Sources};
 
     fn parse(words: impl IntoIterator<Item = OsString>) -> Result<ServerArguments, clap::Error> {
         let command = standalone(clap::Command::new("aryavarth-server").no_binary_name(true));
@@ -278,6 +333,35 @@ mod tests {
             assert_ne!(arguments, ServerArguments::default(), "{line}");
             assert_eq!(parse(arguments.to_args()).unwrap(), arguments, "{line}");
         }
+    }
+
+    #[test]
+    fn the_spellings_of_redis_give_the_same_settings() {
+        let load = |line: &str| {
+            let typed = parse(line.split(' ').map(|it| it.replace('+', " ").into())).unwrap();
+            let flags = parse(typed.to_args()).unwrap().flags;
+            let config = Config::load(&Sources { flags, ..Sources::default() }).unwrap();
+            Vec::from_iter(SETTINGS.iter().map(|setting| (setting.show)(&config)))
+        };
+        for (habit, usual) in [
+            ("--addr 7", "--port 7"),
+            ("--addr localhost:7", "--port 7"),
+            ("-p 7 --bind ::1 127.0.0.2", "--port 7 --bind ::1+127.0.0.2"),
+            ("--durability everysec", "--durability interval:1s"),
+            ("--appendfsync no --loglevel warning", "--durability os --log-level warn"),
+            ("--save 60 1 9 2 --slaveof db 7", "--save 60+1+9+2 --replicaof db+7"),
+        ] {
+            assert_eq!(load(habit), load(usual), "{habit}");
+        }
+        for line in [
+            "redis.conf",
+            "--requirepass a b",
+            "--save 60 --cluster 1",
+            "--appendfsync no --durability always",
+        ] {
+            assert!(parse_line(line).is_err(), "{line}");
+        }
+        assert!(OF_SEVERAL_WORDS.iter().all(|name| flags().any(|flag| flag.name == *name)));
     }
 
     #[test]

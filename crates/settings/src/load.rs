@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_topology::Mode;
 
+use super::aliases::alias;
 use super::check::check;
 use super::disk;
 use super::error::{ConfigError, Place, Problem};
@@ -200,6 +201,15 @@ pub fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
 
 fn take_flag(config: &mut Config, name: &str, value: &str) -> Result<(), Problem> {
     let place = Place::Flag(name.to_owned());
+    if let Some(alias) = alias(name) {
+        config.origins.note(alias.of, place.clone());
+        return (alias.amend)(config, value).map_err(|refusal| Problem {
+            place,
+            setting: None,
+            what: refusal.for_client(),
+            advice: None,
+        });
+    }
     match Setting::find(name).filter(|setting| setting.name == name) {
         Some(setting) => assign(config, setting, value, place),
         None => Err(unknown(place, name, |setting| format!("--{}", setting.name))),

@@ -58,11 +58,13 @@ pub fn parse_span(text: &str) -> Option<Duration> {
     number.parse::<u64>().ok()?.checked_mul(*length).map(Duration::from_millis)
 }
 
-/// Parses `always`, `os` or `interval:TIME`. The engine checks the bounds.
+/// Parses `always`, `os` or `interval:TIME`, and the words of `appendfsync`. The engine checks the
+/// bounds.
 pub fn parse_durability(text: &str) -> Option<Durability> {
     match text {
         "always" => Some(Durability::Always),
-        "os" => Some(Durability::Os),
+        "everysec" => Some(Durability::Interval(Duration::from_secs(1))),
+        "os" | "no" => Some(Durability::Os),
         _ => text.strip_prefix("interval:").and_then(parse_span).map(Durability::Interval),
     }
 }
@@ -124,6 +126,8 @@ mod tests {
     fn durabilities_have_names() {
         assert_eq!(parse_durability("always"), Some(Durability::Always));
         assert_eq!(parse_durability("os"), Some(Durability::Os));
+        assert_eq!(parse_durability("no"), Some(Durability::Os));
+        assert_eq!(parse_durability("everysec"), parse_durability("interval:1s"));
         let tenth = Durability::Interval(Duration::from_millis(100));
         assert_eq!(parse_durability("interval:100ms"), Some(tenth));
         for wrong in ["", "never", "interval", "interval:", "interval:100", "Always"] {

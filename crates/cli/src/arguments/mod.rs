@@ -6,6 +6,8 @@ mod keyspaces;
 mod migrate;
 mod repl;
 mod server;
+mod target;
+mod tools;
 
 use std::ffi::{OsStr, OsString};
 use std::num::NonZeroUsize;
@@ -14,9 +16,9 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth_settings::ServerArguments;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::examples;
 use crate::exit::{self, Exit};
@@ -42,6 +44,7 @@ const GLOBAL: &str = "Options of all commands";
 /// Read and write a durable key-value store
 #[derive(Debug, Parser)]
 #[command(name = "aryavarth", version, after_help = exit::table())]
+#[command(disable_version_flag = true, arg = aryavarth_exit::arguments::version_option())]
 pub struct Arguments {
     /// Directory of the store
     #[arg(
@@ -98,9 +101,9 @@ pub struct Arguments {
 
 impl Arguments {
     /// Parses the command line. `--help` and `--version` are errors, too.
-    pub fn read() -> std::result::Result<Arguments, clap::Error> {
+    pub fn read(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
-        let matches = command.try_get_matches_from_mut(aryavarth_exit::arguments::given())?;
+        let matches = find_matches(&mut command, words)?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
         arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -129,6 +132,11 @@ impl Arguments {
         if let Command::Migrate(Migrate { to: Some(to), .. }) = &arguments.command {
             arguments.server.addr = Some(to.clone());
         }
+        if let Command::Cli(cli) = &arguments.command {
+            let typed = arguments.server.addr.clone().filter(|_| is_typed("addr"));
+            let applied = cli.target.apply(&mut arguments.server, typed.as_deref());
+            applied.map_err(|message| command.error(ErrorKind::ArgumentConflict, message))?;
+        }
         let logins = ["user", "password", "password_file", "tls", "cacert", "cert", "tls_key"];
         if matches!(arguments.command, Command::Serve(_)) && logins.into_iter().any(is_typed) {
             let message = "--user, --password, --tls and similar options are for clients; for a server, use --requirepass, \
@@ -155,28 +163,52 @@ impl Arguments {
     }
 }
 
+/// Parses the words, with help for those who know `redis-cli`.
+fn find_matches(
+    command: &mut clap::Command,
+    words: &[OsString],
+) -> std::result::Result<ArgMatches, clap::Error> {
+    let mut error = match command.try_get_matches_from_mut(words) {
+        Ok(matches) => return Ok(matches),
+        Err(error) => error,
+    };
+    // In `cli`, `-h` asks for help only if no host follows.
+    if let [before @ .., last] = words
+        && last == "-h"
+        && error.kind() == ErrorKind::InvalidValue
+    {
+        return command.try_get_matches_from_mut([before, &["--help".into()]].concat());
+    }
+    let has_command = words.iter().any(|word| command.find_subcommand(word).is_some());
+    if error.kind() == ErrorKind::InvalidSubcommand && !has_command {
+        let tip = "`aryavarth cli COMMAND …` sends a command of Redis to a server";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    Err(error)
+}
+
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Write a value to a key
-    #[command(after_help = examples::SET)]
+    #[command(alias = "SET", after_help = examples::SET)]
     Set(Set),
     /// Print the value of a key
-    #[command(after_help = examples::GET)]
+    #[command(alias = "GET", after_help = examples::GET)]
     Get(Get),
     /// Remove keys
-    #[command(visible_alias = "remove", after_help = examples::RM)]
+    #[command(visible_aliases = ["remove", "del"], aliases = ["DEL", "delete", "unlink"], after_help = examples::RM)]
     Rm(Rm),
     /// Print all keys; only those of an ordered keyspace have an order
-    #[command(after_help = examples::LIST)]
+    #[command(aliases = ["ls", "scan"], after_help = examples::LIST)]
     List(List),
     /// Print the number of keys
-    #[command(after_help = examples::COUNT)]
+    #[command(alias = "dbsize", after_help = examples::COUNT)]
     Count(Count),
     /// List, create or drop keyspaces: separate sets of keys in one store
     #[command(after_help = examples::KEYSPACES)]
     Keyspaces(Keyspaces),
     /// Print sizes and counters
-    #[command(after_help = examples::STATS)]
+    #[command(alias = "info", after_help = examples::STATS)]
     Stats,
     /// Check all data of the store for corruption; changes nothing
     #[command(after_help = examples::VERIFY)]
@@ -212,6 +244,7 @@ pub enum Command {
     #[command(after_help = examples::LOG)]
     Log(Log),
     /// Run a server for Redis clients
+    #[command(alias = "server")]
     Serve(ServerArguments),
     /// Run, inspect or change a cluster
     Cluster(Cluster),

@@ -3,18 +3,29 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, ArgAction, Args};
 
+use super::target::Target;
+use super::tools::Tool;
 use crate::units::parse_span;
 
 #[derive(Debug, Args)]
+#[command(disable_help_flag = true, args = other_options())]
 pub struct Cli {
+    #[command(flatten)]
+    pub target: Target,
     /// Print replies unformatted, also to a terminal
     #[arg(long, conflicts_with_all = ["formatted", "json"])]
     pub raw: bool,
     /// Print formatted replies, also to a file
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, alias = "no-raw", conflicts_with = "json")]
     pub formatted: bool,
+    /// Print replies as CSV
+    #[arg(long, conflicts_with_all = ["raw", "formatted", "json"])]
+    pub csv: bool,
+    /// Stop at the first error reply
+    #[arg(short = 'e', long)]
+    pub stop_on_error: bool,
     /// Use RESP3: maps, sets, doubles and booleans keep their type
     #[arg(short = '3', long)]
     pub resp3: bool,
@@ -25,11 +36,12 @@ pub struct Cli {
         value_name = "N",
         default_value = "1",
         value_parser = Repeat::parse,
+        allow_negative_numbers = true,
         requires = "command"
     )]
     pub repeat: Repeat,
-    /// Wait this long before each repetition
-    #[arg(short, long, value_name = "TIME", value_parser = parse_span, requires = "command")]
+    /// Wait this long before each repetition; a number alone means seconds
+    #[arg(short, long, value_name = "TIME", value_parser = parse_interval, requires = "work")]
     pub interval: Option<Duration>,
     /// Take the last argument of the command from standard input
     #[arg(short = 'x', long, requires = "command")]
@@ -37,6 +49,23 @@ pub struct Cli {
     /// The command and its arguments [default: a prompt, or the lines of standard input]
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
+    #[command(flatten)]
+    pub tool: Tool,
+}
+
+/// `--help` without `-h`, and the options of `redis-cli` that ask for the defaults of `cli`.
+fn other_options() -> [Arg; 3] {
+    let default = |id, short: char| Arg::new(id).short(short).action(ArgAction::SetTrue).hide(true);
+    [
+        Arg::new("help").long("help").action(ArgAction::Help).help("Print help"),
+        default("follow_moved", 'c'),
+        default("resp2", '2').conflicts_with("resp3"),
+    ]
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    seconds.map_or_else(|| parse_span(text), Ok)
 }
 
 /// The number of times that a command is sent.

@@ -14,10 +14,11 @@ const SERVER: &str = "Options to work with a server";
 #[derive(Clone, Debug, Args)]
 pub struct Server {
     /// Use the server at this address instead of a directory; with `serve`, the address to listen
-    /// on. Also redis://[USER:PASSWORD@]HOST, and rediss:// with TLS. Of several nodes,
-    /// HOST:PORT,HOST:PORT,…, the first that answers is used
+    /// on. Also a PORT of this machine, the /PATH of a socket, redis://[USER:PASSWORD@]HOST, and
+    /// rediss:// with TLS. Of several nodes, HOST:PORT,HOST:PORT,…, the first that answers is used
     #[arg(
         long,
+        visible_short_aliases = ['p', 'u'],
         global = true,
         help_heading = SERVER,
         env = "ARYAVARTH_ADDR",
@@ -42,7 +43,7 @@ pub struct Server {
     pub password_file: Option<PathBuf>,
 
     /// Password for the login; other users of this machine can see it in the list of processes
-    #[arg(long, global = true, help_heading = SERVER)]
+    #[arg(long, global = true, help_heading = SERVER, alias = "pass")]
     pub password: Option<OsString>,
 
     /// Encrypt the connection

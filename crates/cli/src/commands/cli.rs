@@ -26,7 +26,12 @@ pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()
 fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
     let form = form(arguments, output.style());
     let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let (timeout, endpoint) = (endpoint.timeout, Endpoint { protocol, ..endpoint.clone() });
+    let (timeout, mut endpoint) = (endpoint.timeout, Endpoint { protocol, ..endpoint.clone() });
+    endpoint.address.database = arguments.target.database.or(endpoint.address.database);
+    if !arguments.tool.0.is_empty() {
+        return crate::redis_cli::run_tool(arguments, endpoint, form, output);
+    }
+    let on_error = if arguments.stop_on_error { OnError::Fail } else { OnError::Print };
     let mut words: Vec<Vec<u8>> =
         arguments.command.iter().cloned().map(OsString::into_encoded_bytes).collect();
     if words.is_empty() && io::stdin().is_terminal() {
@@ -34,7 +39,7 @@ fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Resul
     }
     let mut batch = Batch {
         session: Session::new(endpoint, OnMoved::Follow, Some(timeout)),
-        printer: Printer::new(output, form, Dialect::Aryavarth, OnError::Print),
+        printer: Printer::new(output, form, Dialect::Aryavarth, on_error),
         interval: arguments.interval.unwrap_or_default(),
     };
     if words.is_empty() {
@@ -52,6 +57,7 @@ fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Resul
 fn form(arguments: &Cli, style: Style) -> Form {
     match style {
         Style::Json => Form::Json,
+        Style::Text if arguments.csv => Form::Csv,
         Style::Text if arguments.formatted => Form::Formatted,
         Style::Text if arguments.raw || !io::stdout().is_terminal() => Form::raw(),
         Style::Text => Form::Formatted,

@@ -265,8 +265,11 @@ fn location(
     Ok(Location::Server(Box::new(endpoint)))
 }
 
-/// Parses `--addr`: a server, or several nodes of a cluster.
+/// Parses `--addr`: a server, its socket, or several nodes of a cluster.
 fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
+    if text.starts_with('/') {
+        return Ok(vec![Address { host: text.to_owned(), ..Address::local() }]);
+    }
     // The password in a URL may contain a comma.
     if text.contains("://") {
         return Ok(vec![address("--addr", text, style)?]);

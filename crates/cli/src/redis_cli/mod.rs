@@ -30,11 +30,13 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::arguments::Cli;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, Style};
+use crate::remote::Endpoint;
 use crate::remote::dialect::{complain, reason};
-use crate::repl::{self, Form};
+use crate::repl::{self, Form, OnError, OnMoved};
 use options::{Mode, Options};
 
 /// Whether the program was started as `redis-cli` or `valkey-cli`.
@@ -59,6 +61,16 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
         Err(failure) => failure.report(Style::Text),
         Ok(()) => ExitCode::SUCCESS,
     }
+}
+
+/// Runs a tool such as `--scan` for `aryavarth cli`, with the connection of that command.
+pub fn run_tool(cli: &Cli, endpoint: Endpoint, form: Form, output: &mut Output) -> Result<()> {
+    let Some(tool) = Options::read([&cli.tool.0[..], &cli.command].concat())? else {
+        return output.bytes(help::USAGE.as_bytes());
+    };
+    let (repeat, interval) = (cli.repeat, cli.interval.unwrap_or_default());
+    let (on_moved, on_error) = (OnMoved::Follow, OnError::Fail);
+    run_mode(&Options { endpoint, form, repeat, interval, on_moved, on_error, ..tool }, output)
 }
 
 fn run_mode(options: &Options, output: &mut Output) -> Result<()> {

@@ -229,6 +229,9 @@ fn variable(name: &str) -> Option<Vec<u8>> {
 
 /// All users of the machine can read the command line.
 pub fn warn_of_password(place: &str, style: Style) {
+    if aryavarth_exit::arguments::given().iter().any(|word| word == "--no-auth-warning") {
+        return;
+    }
     let instead = match place {
         "--from" => format!("use the variable {FROM_PASSWORD_VARIABLE}"),
         _ => format!("use --password-file or the variable {PASSWORD_VARIABLE}"),

@@ -1,0 +1,100 @@
+//! The options with which `cli` names its server in the way of `redis-cli`. `-p` and `-u` are short
+//! for `--addr`, in all commands.
+
+use std::ffi::OsString;
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::Server;
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Host of the server; -p names its port
+    #[arg(short, long, value_name = "HOST")]
+    host: Option<String>,
+    #[arg(long, hide = true)]
+    port: Option<u16>,
+    /// Unix socket of the server
+    #[arg(short, long, value_name = "PATH", conflicts_with_all = ["host", "port"])]
+    socket: Option<PathBuf>,
+    /// Select this database first
+    #[arg(short = 'n', long = "db", value_name = "N")]
+    pub database: Option<u64>,
+    /// The same as --password
+    #[arg(short, value_name = "PASSWORD", conflicts_with_all = ["password", "password_file"])]
+    auth: Option<OsString>,
+    /// Do not warn about a password on the command line
+    #[arg(long)]
+    no_auth_warning: bool,
+}
+
+impl Target {
+    /// `typed` is the `--addr` of the command line. An address from the environment is replaced as
+    /// a whole, so that its login goes to no other server.
+    pub fn apply(&self, server: &mut Server, typed: Option<&str>) -> Result<(), String> {
+        server.addr = self.address(typed)?.or(server.addr.take());
+        server.password = self.auth.clone().or(server.password.take());
+        Ok(())
+    }
+
+    fn address(&self, typed: Option<&str>) -> Result<Option<String>, String> {
+        let port = match typed.map(str::parse::<u16>) {
+            _ if self.host.is_none() && self.port.is_none() && self.socket.is_none() => {
+                return Ok(None);
+            }
+            None => self.port,
+            Some(Ok(port)) if self.port.is_none() && self.socket.is_none() => Some(port),
+            Some(_) => {
+                return Err(
+                    "name the server once: with -h HOST and -p PORT, with -s, or with --addr"
+                        .to_owned(),
+                );
+            }
+        };
+        if let Some(socket) = &self.socket {
+            let path = std::path::absolute(socket).map_err(|error| format!("-s: {error}"))?;
+            return Ok(Some(path.display().to_string()));
+        }
+        Ok(match (self.host.as_deref(), port) {
+            (Some(""), _) => return Err("-h: the host is empty".to_owned()),
+            (Some(host), Some(port)) if host.parse::<Ipv6Addr>().is_ok() => {
+                Some(format!("[{host}]:{port}"))
+            }
+            (Some(host), Some(port)) => Some(format!("{host}:{port}")),
+            (Some(host), None) => Some(host.to_owned()),
+            (None, port) => port.map(|port| port.to_string()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::arguments::Arguments;
+
+    fn address(line: &str) -> Option<String> {
+        let words = ["aryavarth"].into_iter().chain(line.split(' ')).map(OsString::from);
+        Arguments::read(&Vec::from_iter(words)).ok().map(|it| it.server.addr.unwrap())
+    }
+
+    #[test]
+    fn the_options_give_one_address() {
+        for (line, expected) in [
+            ("cli -p 7 set -p -h", "7"),
+            ("cli --port 7", "7"),
+            ("-p 7 del a", "7"),
+            ("cli -h db", "db"),
+            ("cli -h db -p 7 ping", "db:7"),
+            ("-p 7 cli -h ::1", "[::1]:7"),
+            ("cli -u redis://db/2", "redis://db/2"),
+            ("cli -s /run/s", "/run/s"),
+        ] {
+            assert_eq!(address(line).as_deref(), Some(expected), "{line}");
+        }
+        for line in ["--addr a:7 cli -h b", "cli -s s -p 7", "cli -p 7 --port 8", "cli --host="] {
+            assert_eq!(address(line), None, "{line}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The tools of `redis-cli` as options of `cli`. They are only collected here: `redis_cli` reads them.
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
+
+/// The name of an option, that of its value, and its help.
+type Row = (&'static str, Option<&'static str>, &'static str);
+
+const TOOLS: [Row; 10] = [
+    ("scan", None, "Print all keys"),
+    ("bigkeys", None, "Find the keys with most elements"),
+    ("memkeys", None, "Find the keys with most memory"),
+    ("hotkeys", None, "Find the keys that are used most; needs an LFU policy"),
+    ("stat", None, "Print statistics continuously"),
+    ("latency", None, "Measure the time of PING"),
+    ("latency-history", None, "The same, in ranges of 15 seconds or --interval"),
+    ("pipe", None, "Send standard input to the server unchanged"),
+    ("rdb", Some("FILE"), "Save the data as an RDB file"),
+    ("eval", Some("FILE"), "Run a Lua script: --eval FILE KEY … , ARGUMENT …"),
+];
+
+const DETAILS: [Row; 3] = [
+    ("pattern", Some("PATTERN"), "Only the keys that match"),
+    ("count", Some("N"), "COUNT of each SCAN"),
+    ("pipe-timeout", Some("SECONDS"), "How long --pipe waits for the last reply"),
+];
+
+/// Arguments for `redis-cli`. Empty if no tool is chosen.
+#[derive(Debug)]
+pub struct Tool(pub Vec<OsString>);
+
+fn argument((name, value, help): Row) -> Arg {
+    let argument = Arg::new(name).long(name).help(help).help_heading("Tools of redis-cli");
+    let argument = argument.conflicts_with_all(["json", "stdin_argument", "resp3"]);
+    let argument = if name == "eval" { argument } else { argument.conflicts_with("command") };
+    match value {
+        Some(value) => argument.value_name(value).value_parser(clap::value_parser!(OsString)),
+        None => argument.action(clap::ArgAction::SetTrue),
+    }
+}
+
+impl Args for Tool {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let names = TOOLS.map(|(name, ..)| name);
+        command
+            .args(TOOLS.map(argument))
+            .args(DETAILS.map(|row| argument(row).requires("tool")))
+            .group(ArgGroup::new("tool").args(names))
+            .group(ArgGroup::new("work").arg("command").args(names).multiple(true))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Tool::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Tool {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Tool, clap::Error> {
+        let mut words = Vec::new();
+        for (name, value_name, _) in TOOLS.into_iter().chain(DETAILS) {
+            let value = value_name.and_then(|_| matches.get_one::<OsString>(name));
+            if value.is_some() || (value_name.is_none() && matches.get_flag(name)) {
+                words.push(format!("--{name}").into());
+                words.extend(value.cloned());
+            }
+        }
+        Ok(Tool(words))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Tool::from_arg_matches(matches).map(|tool| *self = tool)
+    }
+}
