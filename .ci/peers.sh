@@ -205,6 +205,14 @@ walrus_tests() {
     run_package_tests walrus
 }
 
+# The guide for pytest-redis and redis-memory-server.
+test_fixtures() {
+    need_python
+    need_programs node:nodejs npm
+    build_programs
+    docs/tools/try-commands --examples "$PROGRAMS" docs/test-fixture.md
+}
+
 cluster_clients() {
     need_languages
     need_debian ruby-redis
