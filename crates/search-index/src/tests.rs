@@ -198,7 +198,7 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
         "SEARCH SORTBY n DESC RETURN 1 t",
         "SEARCH SORTBY u LIMIT 0 0",
         "AGGREGATE GROUPBY 1 @g REDUCE COUNT 0 REDUCE MAX 1 @n SORTBY 1 @g",
-        "AGGREGATE GROUPBY 1 @n REDUCE COUNT 0 REDUCE SUM 1 @n REDUCE COUNT_DISTINCT 1 @n",
+        "AGGREGATE GROUPBY 1 @n REDUCE COUNT 0 REDUCE MAX 1 @n REDUCE COUNT_DISTINCT 1 @n",
         "AGGREGATE LOAD 1 __key APPLY @n*2 AS m LIMIT 1 4",
     ] {
         let request = request(index.schema(), &text, &vector, options);

@@ -95,7 +95,7 @@ impl MainParts {
 }
 
 /// Identifies a large collection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CollectionId {
     slot_tag: [u8; 2],
     number: u64,
