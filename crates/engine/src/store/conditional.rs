@@ -11,6 +11,9 @@ use crate::store::comparison::{Comparison, Verdict};
 use crate::store::newest::{Current, Decision};
 use crate::store::{Entry, Keyspace};
 
+/// Short updates of one key often collide a few times, and a turn would slow them.
+const UPDATES_WITHOUT_TURN: u64 = 8;
+
 /// What a key must have for a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -195,7 +198,8 @@ impl Keyspace {
     /// removes the key. The expiry time and the tag stay the same. Returns the new value.
     ///
     /// `change` runs at least once, and again whenever another thread has written the key
-    /// meanwhile. It runs without a lock, so it may be slow and may use the store. The current
+    /// meanwhile. It runs without a lock, so it may be slow. As a [transaction](crate::KvStore::transaction),
+    /// it may read the store but not write to it, and other writers wait after several runs. The current
     /// value may not be durable yet, but the result of `update` is, as of any other write.
     ///
     /// ```
@@ -215,11 +219,20 @@ impl Keyspace {
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>> {
         let (writer, keyspace, key) = (&self.core().writer, self.number(), key.as_ref());
+        let (mut runs, mut longest) = (0, Duration::ZERO);
+        let now = || self.core().options.disk.monotonic();
         loop {
+            runs += 1;
+            let turn = (runs > UPDATES_WITHOUT_TURN).then(|| writer.turns.take(longest));
+            let begun = (runs == UPDATES_WITHOUT_TURN).then(now);
             let seen = writer.newest_entry(&self.state, key)?;
             let version = seen.as_ref().map(|entry| entry.version);
             let tag = seen.as_ref().map_or(ValueTag::PLAIN, |entry| entry.tag);
-            let new = change(seen.as_ref().map(|entry| &*entry.value));
+            let new =
+                writer.turns.refusing_writes(|| change(seen.as_ref().map(|entry| &*entry.value)));
+            longest = begun.map_or(longest, |begun| now().saturating_sub(begun));
+            // The writers that have waited must wake up first, so this write usually comes before theirs.
+            drop(turn);
             let decided = writer.write_decided(|newest| {
                 let current = newest.get(keyspace, key)?;
                 if current.map(|current| current.sequence) != version {

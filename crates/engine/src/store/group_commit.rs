@@ -163,7 +163,9 @@ impl Committer {
                 if let Completion::Call(done) = pending.completion {
                     let outcome = outcome.clone().map(|()| pending.last);
                     // Other threads wait for this one. The panic message was already printed.
-                    let _ = catch_unwind(AssertUnwindSafe(|| done(outcome)));
+                    super::turns::outside_transactions(|| {
+                        _ = catch_unwind(AssertUnwindSafe(|| done(outcome)))
+                    });
                 }
             }
             if !matches!(next, Next::Continue) {

@@ -21,6 +21,10 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 
+/// Writers wait for a turn for this time, plus [`RUNS_IN_TURN`] times the longest run.
+const SHORTEST_TURN: Duration = Duration::from_secs(1);
+const RUNS_IN_TURN: u32 = 3;
+
 thread_local! {
     /// The stores for which this thread is in the closure of a transaction.
     static ENTERED: RefCell<Vec<*const Turns>> = const { RefCell::new(Vec::new()) };
@@ -83,11 +87,11 @@ impl Turns {
         run()
     }
 
-    /// Waits for all earlier turns, and begins one for which others wait at most for `limit`.
-    pub fn take(&self, limit: Duration) -> Turn<'_> {
+    /// Waits for all earlier turns, and begins one for a closure that has run for up to `longest`.
+    pub fn take(&self, longest: Duration) -> Turn<'_> {
         let mut queue = self.queue();
         let number = queue.first + queue.limits.len() as u64;
-        queue.limits.push_back(limit);
+        queue.limits.push_back(SHORTEST_TURN + longest * RUNS_IN_TURN);
         while queue.first < number {
             queue = self.await_end(queue);
         }
@@ -119,6 +123,14 @@ impl Turns {
             self.ended.notify_all();
         }
     }
+}
+
+/// Runs the callback of another writer, to which a transaction of this thread does not apply. `run` must
+/// not panic.
+pub fn outside_transactions(run: impl FnOnce()) {
+    let entered = ENTERED.try_with(RefCell::take).unwrap_or_default();
+    run();
+    let _ = ENTERED.try_with(|current| current.replace(entered));
 }
 
 impl Turn<'_> {

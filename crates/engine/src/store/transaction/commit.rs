@@ -170,7 +170,7 @@ impl Transaction {
     fn are_scans_valid(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {
         let keyspace = &overlay.keyspace;
         let changed = self.in_flight.differences(&appender.in_flight, keyspace.number());
-        for part in overlay.scans.iter().flat_map(Scan::read_parts) {
+        for part in Scan::all_read_parts(&overlay.scans) {
             if changed.range::<[u8], _>(part.bounds()).next().is_some()
                 || !self.snapshot.is_current(keyspace, &part)?
             {

@@ -14,9 +14,6 @@ use crate::store::KvStore;
 use crate::store::turns::Turn;
 
 const RUNS_WITHOUT_TURN: u32 = 3;
-/// Writers wait for a turn for this time, plus [`RUNS_IN_TURN`] times the longest run.
-const SHORTEST_TURN: Duration = Duration::from_secs(1);
-const RUNS_IN_TURN: u32 = 3;
 /// If so many ever longer turns are revoked, the closure waits for the writer that is in its way.
 const MOST_REVOKED_TURNS: u32 = 3;
 /// Only for conflicts with writes that wait for no turn, such as those of replicated logs.
@@ -98,8 +95,7 @@ impl Runs<'_> {
         if self.revoked_turns == MOST_REVOKED_TURNS {
             return Err(Error::Conflict);
         }
-        let limit = SHORTEST_TURN + self.longest * RUNS_IN_TURN;
-        self.turn = Some(self.store.core().writer.turns.take(limit));
+        self.turn = Some(self.store.core().writer.turns.take(self.longest));
         Ok(())
     }
 

@@ -39,8 +39,22 @@ impl Scan {
         self.depends_on_all = true;
     }
 
-    /// The parts that must not change before the commit. None is empty.
-    pub fn read_parts(&self) -> impl Iterator<Item = Span> {
+    /// The parts that must not change before the commit. None is empty, and none overlaps another: each
+    /// scan that takes a job from a queue covers all earlier ones.
+    pub fn all_read_parts(scans: &[Scan]) -> Vec<Span> {
+        let mut parts = Vec::from_iter(scans.iter().flat_map(Scan::read_parts));
+        parts.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        parts.dedup_by(|next, kept| {
+            let overlaps = kept.end.as_ref().is_none_or(|end| next.start <= *end);
+            if overlaps {
+                kept.end = kept.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
+            }
+            overlaps
+        });
+        parts
+    }
+
+    fn read_parts(&self) -> impl Iterator<Item = Span> {
         let Span { start, end } = self.range.clone();
         let parts = match self.unread().filter(|_| !self.depends_on_all) {
             None => [Some(Span { start, end }), None],

@@ -157,3 +157,24 @@ fn a_thread_can_write_after_a_panic_in_its_turn() {
     assert!(outcome.is_err());
     store.set("c", "").unwrap();
 }
+
+#[test]
+fn a_slow_update_finishes_beside_a_writer_and_refuses_direct_writes() {
+    let (store, is_done) = (KvStore::in_memory().unwrap(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            (0..10_000).any(|_| {
+                store.set("a", "").unwrap();
+                std::thread::sleep(Duration::from_millis(1));
+                is_done.load(Ordering::Relaxed)
+            })
+        });
+        let updated = store.update("a", |_| {
+            assert!(matches!(store.set("a", "direct"), Err(Error::InTransaction)));
+            std::thread::sleep(Duration::from_millis(50));
+            Some("updated")
+        });
+        is_done.store(true, Ordering::Relaxed);
+        assert!(updated.is_ok() && writer.join().unwrap());
+    });
+}
