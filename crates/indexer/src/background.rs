@@ -30,6 +30,8 @@ pub fn keep_current(
     let background = Background { data, uncommitted: &Uncommitted::default() };
     if is_indexing(data) {
         indexer.resume();
+    } else {
+        indexer.discard_files();
     }
     while !data.shutdown().is_requested() {
         let now = clock::monotonic();

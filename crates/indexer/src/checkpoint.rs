@@ -27,6 +27,11 @@ use crate::live::{Captured, LiveIndex, SavedLiveIndex};
 
 /// Bytes of the log behind the bookmark at which the next checkpoint is due.
 const MAX_DISTANCE: u64 = 32 << 20;
+/// A start reads at most so many. Compaction and searches wait meanwhile.
+const MAX_REPLAYED: u64 = 2 << 30;
+/// By how many milliseconds the expiry clock may be behind a checkpoint.
+const CLOCK_TOLERANCE: u64 = 5000;
+const TOO_OLD: &str = "they are too far behind the log";
 
 #[derive(Clone, PartialEq, Message)]
 struct Checkpoint {
@@ -34,6 +39,9 @@ struct Checkpoint {
     bookmark: Vec<u64>,
     #[prost(message, repeated, tag = 2)]
     indexes: Vec<SavedLiveIndex>,
+    /// The indexes may lack keys that expire until then.
+    #[prost(uint64, tag = 3)]
+    time: u64,
 }
 
 /// Another release may have other stems.
@@ -51,11 +59,19 @@ pub(crate) struct Checkpoints {
     segments: Vec<Arc<Segment>>,
     /// That of the [`Storage`](crate::storage::Storage) when the file was written.
     version: u64,
+    /// The time of the checkpoint that was read, until the clock can be compared with it.
+    unchecked_time: Option<u64>,
 }
 
 impl Checkpoints {
     pub fn of(store: &KvStore) -> Checkpoints {
-        Checkpoints { store: store.clone(), bookmark: None, segments: Vec::new(), version: 0 }
+        Checkpoints {
+            store: store.clone(),
+            bookmark: None,
+            segments: Vec::new(),
+            version: 0,
+            unchecked_time: None,
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -72,16 +88,18 @@ impl Checkpoints {
         changes: &Changes,
     ) -> std::result::Result<(), String> {
         let outcome = self.decode().and_then(|found| {
-            let Some((bookmark, indexes)) = found else { return Ok(()) };
+            let Some((bookmark, Checkpoint { indexes, time, .. })) = found else { return Ok(()) };
+            if bookmark.distance(&self.store) > Some(MAX_REPLAYED) {
+                return Err(TOO_OLD.to_owned());
+            }
+            self.unchecked_time = Some(time);
             self.segments = indexes.into_iter().flat_map(resume).collect();
             self.bookmark.insert(bookmark).report_changes(&self.store, changes).map_err(|error| {
                 match error {
                     aryavarth::Error::OtherStore => {
                         "they belong to another history of the store".to_owned()
                     }
-                    aryavarth::Error::ChangesLost { .. } => {
-                        "they are older than the log".to_owned()
-                    }
+                    aryavarth::Error::ChangesLost { .. } => TOO_OLD.to_owned(),
                     error => error.to_string(),
                 }
             })
@@ -89,20 +107,27 @@ impl Checkpoints {
         outcome.inspect_err(|_| self.remove())
     }
 
-    fn decode(&self) -> std::result::Result<Option<(Bookmark, Vec<SavedLiveIndex>)>, String> {
+    fn decode(&self) -> std::result::Result<Option<(Bookmark, Checkpoint)>, String> {
         let bytes =
             read_file(&**self.store.place().0, &self.path()).map_err(|it| it.to_string())?;
         let decode = |bytes: Vec<u8>| {
             let (bytes, _) =
                 bytes.split_last_chunk().filter(|(bytes, sum)| checksum(bytes) == **sum)?;
-            let Checkpoint { bookmark, indexes } = Checkpoint::decode(bytes).ok()?;
-            Some((Bookmark::load(&bookmark)?, indexes))
+            let checkpoint = Checkpoint::decode(bytes).ok()?;
+            Some((Bookmark::load(&checkpoint.bookmark)?, checkpoint))
         };
         let invalid = || format!("{} is corrupt, or of another release", self.path().display());
         bytes.map(|bytes| decode(bytes).ok_or_else(invalid)).transpose()
     }
 
-    fn remove(&mut self) {
+    /// Whether the clock has turned out to be behind the checkpoint. Keys that had expired are then back.
+    pub fn has_clock_gone_back(&mut self) -> bool {
+        let clock = self.store.clock();
+        let time = self.unchecked_time.take_if(|_| clock.is_set());
+        time > Some(clock.now().max(clock.running()).0 + CLOCK_TOLERANCE)
+    }
+
+    pub fn remove(&mut self) {
         // The next start checks a file that remains.
         let _ = self.store.place().0.remove(&self.path());
         (self.bookmark, self.segments) = Default::default();
@@ -139,8 +164,9 @@ impl Checkpoints {
             self.remove();
         } else {
             segments.iter().try_for_each(|segment| segment.sync())?;
+            let time = self.store.now().0.max(self.unchecked_time.unwrap_or(0));
             let mut bytes =
-                Checkpoint { bookmark: bookmark.save(&self.store)?, indexes }.encode_to_vec();
+                Checkpoint { bookmark: bookmark.save(&self.store)?, indexes, time }.encode_to_vec();
             bytes.extend(checksum(&bytes));
             replace_file(&**self.store.place().0, &self.path(), &bytes)?;
             (self.bookmark, self.segments) = (Some(bookmark), segments);

@@ -81,12 +81,24 @@ impl Indexer {
         });
     }
 
+    /// Removes the files of a node that no longer indexes.
+    pub(crate) fn discard_files(&self) {
+        if let Some(folder) = self.storage.folder() {
+            self.checkpoints.lock().remove();
+            folder.remove_unused();
+        }
+    }
+
     /// Writes a checkpoint if one is due, and removes the files that are no longer needed.
     pub(crate) fn save(&self, data: &Data) -> Result<()> {
         let Some(folder) = self.storage.folder().filter(|_| self.resumed.is_completed()) else {
             return Ok(());
         };
         let (mut checkpoints, version) = (self.checkpoints.lock(), self.storage.version());
+        if checkpoints.has_clock_gone_back() {
+            tracing::warn!("clock behind the saved search indexes; rebuilding them");
+            self.all().iter().for_each(|(_, index)| index.rebuild());
+        }
         let mut outcome = Ok(());
         if checkpoints.is_due(version) {
             let all = Vec::from_iter(self.indexes.read().values().cloned());

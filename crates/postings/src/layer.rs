@@ -89,11 +89,15 @@ impl<'l> Layer<'l> {
         Ok(Terms { stream, base: self.base })
     }
 
-    /// Number of terms from `first` on and before `end`, which is not less.
-    pub fn count_between(self, first: &[u8], end: &[u8]) -> Result<usize> {
+    /// Number of terms from `first` on and before `end`, which is not less. It counts up to `most`.
+    pub fn count_between(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
         let segment = match self.source {
             Source::Buffer(it) => {
-                return Ok(it.terms.range::<[u8], _>((Included(first), Excluded(end))).count());
+                return Ok(it
+                    .terms
+                    .range::<[u8], _>((Included(first), Excluded(end)))
+                    .take(most)
+                    .count());
             }
             Source::Segment(segment) => segment,
         };
@@ -101,7 +105,7 @@ impl<'l> Layer<'l> {
             stream_from(segment, term)
                 .map(|mut it| if it.advance() { it.term_ord() as usize } else { segment.terms() })
         };
-        Ok(rank(end)? - rank(first)?)
+        Ok(most.min(rank(end)? - rank(first)?))
     }
 
     /// Shows each term that consists of `prefix` and a word that `word` accepts, until `show` returns false.

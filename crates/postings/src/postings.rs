@@ -1,5 +1,7 @@
 //! The documents of one term in one layer, in ascending order.
 
+use std::cell::Cell;
+
 use tantivy::postings::{BlockSegmentPostings, Postings as _, SegmentPostings, TermInfo};
 use tantivy::schema::IndexRecordOption::{self, Basic, WithFreqs, WithFreqsAndPositions};
 use tantivy::{DocSet, TERMINATED};
@@ -12,6 +14,8 @@ use crate::segment::Segment;
 pub struct Postings<'l> {
     source: Source<'l>,
     base: u32,
+    /// No document is between these two. So a rare term is not opened for each batch.
+    gap: Cell<(u32, u32)>,
 }
 
 #[derive(Clone)]
@@ -22,11 +26,11 @@ enum Source<'l> {
 
 impl<'l> Postings<'l> {
     pub(crate) fn buffered(list: &'l List, base: u32) -> Postings<'l> {
-        Postings { source: Source::Buffered(list), base }
+        Postings { source: Source::Buffered(list), base, gap: Cell::default() }
     }
 
     pub(crate) fn stored(segment: &'l Segment, info: TermInfo, base: u32) -> Postings<'l> {
-        Postings { source: Source::Stored(segment, info), base }
+        Postings { source: Source::Stored(segment, info), base, gap: Cell::default() }
     }
 
     /// Number of documents.
@@ -81,6 +85,20 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
+    /// False if an earlier read has shown that none of these sorted documents has the term.
+    #[inline]
+    pub fn may_have(&self, documents: &[u32]) -> bool {
+        let (before, behind) = self.gap.get();
+        documents.first() <= Some(&before) || documents.last() >= Some(&behind)
+    }
+
+    /// `seek` finds the first document of the segment from one on.
+    fn note_gap_behind(&self, documents: &[u32], seek: impl FnOnce(u32) -> u32) {
+        if let Some(&last) = documents.last() {
+            self.gap.set((last, self.base.saturating_add(seek(last + 1 - self.base))));
+        }
+    }
+
     /// For each of `documents` that has the term, shows its place among them and the number of
     /// occurrences. They are sorted, and belong to the layer.
     #[inline]
@@ -102,6 +120,10 @@ impl<'l> Postings<'l> {
                 }
             }
         }
+        self.note_gap_behind(documents, |first| {
+            let place = blocks.seek(first);
+            blocks.doc(place)
+        });
         Ok(())
     }
 
@@ -128,6 +150,7 @@ impl<'l> Postings<'l> {
                         place += 1;
                     }
                 }
+                self.note_gap_behind(documents, |first| cursor.seek(first.max(cursor.doc())));
             }
         }
         Ok(())

@@ -39,12 +39,19 @@ fn merge(
 fn content(layer: Layer<'_>) -> Result<Vec<String>> {
     let (mut lines, mut terms) = (Vec::new(), layer.terms_from(b"")?);
     while let Some((term, postings)) = terms.next_with(b"") {
-        lines.push(format!("{term:?} {:?} {}", postings.last()?, layer.count_between(term, b"z")?));
+        lines.push(format!(
+            "{term:?} {:?} {}",
+            postings.last()?,
+            layer.count_between(term, b"z", 5)?
+        ));
         postings.each(|document| lines.push(document.to_string()))?;
         for step in [1, 5, 200] {
-            let some: Vec<u32> = layer.documents().step_by(step).collect();
-            postings.frequencies(&some, |place, count| lines.push(format!("{place} {count}")))?;
-            postings.positions(&some, |place, all| lines.push(format!("{place} {all:?}")))?;
+            let all: Vec<u32> = layer.documents().step_by(step).collect();
+            for some in all.chunks(150 / step + 1).filter(|some| postings.may_have(some)) {
+                postings
+                    .frequencies(some, |place, count| lines.push(format!("{place} {count}")))?;
+                postings.positions(some, |place, all| lines.push(format!("{place} {all:?}")))?;
+            }
         }
     }
     for number in 0..5 {

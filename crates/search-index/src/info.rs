@@ -94,7 +94,11 @@ fn describe(
 /// Number of words and tags. Each counts once for each layer that has it.
 pub(crate) fn terms(index: &Index) -> usize {
     let kind = TermKind::Word as u8;
-    index.layers().all().flat_map(|layer| layer.count_between(&[kind], &[kind + 1])).sum()
+    index
+        .layers()
+        .all()
+        .flat_map(|layer| layer.count_between(&[kind], &[kind + 1], usize::MAX))
+        .sum()
 }
 
 fn definition(schema: &Schema) -> Pairs {

@@ -9,7 +9,7 @@
 
 use aryavarth_search::schema::FieldNumber;
 use aryavarth_values::elements::pack_score;
-use xxhash_rust::xxh3::xxh3_128;
+use sha2::{Digest, Sha256};
 
 /// Length of the part before the text, in bytes.
 pub const HEADER: usize = 4;
@@ -76,7 +76,9 @@ impl Space {
 }
 
 pub fn hash(text: &[u8]) -> [u8; 16] {
-    xxh3_128(text).to_le_bytes()
+    // A client must not be able to make two texts equal.
+    let digest = Sha256::digest(text);
+    std::array::from_fn(|place| digest[place])
 }
 
 /// The term of the word in a [`TermKind::Form`].

@@ -69,7 +69,7 @@ impl Direction {
     }
 
     /// Only `None` is missing. Null, as in the key of a group, is the least value.
-    pub fn compare_present(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
+    pub(crate) fn compare_present(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
         match one.zip(other) {
             Some((one, other)) => self.apply(one.compare(other)),
             None => one.is_none().cmp(&other.is_none()),
@@ -79,11 +79,11 @@ impl Direction {
 
 impl Value {
     /// The value for comparisons and arithmetic.
-    pub fn operand(&self) -> &Value {
+    pub(crate) fn operand(&self) -> &Value {
         if let Value::Json(json) = self { &json.0 } else { self }
     }
 
-    pub fn number(&self) -> Option<f64> {
+    pub(crate) fn number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_number(text),
@@ -92,7 +92,7 @@ impl Value {
         }
     }
 
-    pub fn text(&self) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(number_text(*number).into_bytes().into()),
             Value::Text(text) => Some(text.into()),
@@ -101,7 +101,7 @@ impl Value {
         }
     }
 
-    pub fn is_true(&self) -> bool {
+    pub(crate) fn is_true(&self) -> bool {
         match self {
             Value::Null => false,
             Value::Number(number) => *number != 0.0,
@@ -199,21 +199,21 @@ pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
 
 impl Row {
     /// As [`get`](Row::get), and spends the work of finding and reading the value.
-    pub fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
+    pub(crate) fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
         let value = self.get(name);
         let units = 1 + lookup_cost(self.fields.len(), name) + value.memory() / BYTES_OF_UNIT;
         memory.spend(units).map(|()| value)
     }
 
-    pub fn get(&self, name: &[u8]) -> &Value {
+    pub(crate) fn get(&self, name: &[u8]) -> &Value {
         self.find(name).unwrap_or(&Value::Null)
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<&Value> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&Value> {
         self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    pub fn set(&mut self, name: &[u8], value: Value) {
+    pub(crate) fn set(&mut self, name: &[u8], value: Value) {
         match self.fields.iter_mut().find(|(known, _)| known == name) {
             Some(field) => field.1 = value,
             None => self.fields.push((name.to_vec(), value)),

@@ -343,6 +343,8 @@ fn is_replaceable(disk: &dyn Disk, directory: &Path, file: &str) -> bool {
     match file {
         // `lost+found` exists in every new ext4 file system.
         "lost+found" | UNFINISHED_COPY => true,
+        // The caches of a server, which it rebuilds.
+        "search" | "search-graphs" => true,
         _ if is_store_folder(Path::new(file)) => {
             disk.list(&directory.join(file)).is_ok_and(|files| files.is_empty())
         }

@@ -62,6 +62,8 @@ impl KvStore {
     }
 
     fn cleared_sequences(&self) -> BTreeSet<(KeyspaceNumber, Sequence)> {
+        // A keyspace is cleared under this lock, and the watcher learns of that before and afterwards.
+        let _appender = self.core().log_end.lock();
         self.contents().keyspaces.all().iter().map(|it| (it.number, it.removed())).collect()
     }
 }

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files from outside")]
 
+mod bookmarks;
 mod common;
 mod corruption;
 mod crash;

@@ -53,7 +53,7 @@ impl Watcher for Changes {
                 routes.deliver(write);
             } else if Changed::of(write).is_some_and(|it| !self.undelivered.lock().add(it)) {
                 match write.0 == ELEMENTS.number {
-                    true => routes.all().for_each(|inbox| inbox.lock().has_gap = true),
+                    true => routes.note_gap(),
                     false => routes.deliver(write),
                 }
             }
@@ -89,11 +89,17 @@ impl Changes {
                     Changed::Key(keyspace, key) => self.routes.read().deliver((*keyspace, key)),
                     Changed::Collection(id) => {
                         let owner =
-                            snapshot.get(data.databases().elements(), id.key(Part::Owner, &[]))?;
-                        owner
-                            .as_deref()
-                            .and_then(read_owner)
-                            .inspect(|it| self.routes.read().deliver(*it));
+                            snapshot.get(data.databases().elements(), id.key(Part::Owner, &[]));
+                        let routes = self.routes.read();
+                        match owner {
+                            // Any key may have changed.
+                            Err(aryavarth::Error::Corrupt { .. }) => routes.note_gap(),
+                            owner => owner?
+                                .as_deref()
+                                .and_then(read_owner)
+                                .into_iter()
+                                .for_each(|it| routes.deliver(it)),
+                        }
                     }
                 }
                 self.undelivered.lock().remove(&changed, &pass);

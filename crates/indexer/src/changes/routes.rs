@@ -39,6 +39,11 @@ impl Routes {
         self.all.iter()
     }
 
+    /// Lets all indexes read all keys again.
+    pub fn note_gap(&self) {
+        self.all().for_each(|inbox| inbox.lock().has_gap = true);
+    }
+
     /// An index comes once for each of its prefixes that the key has.
     pub fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Inbox> {
         let lengths = self.by_length.range(..=key.len());

@@ -87,6 +87,11 @@ impl Recovery {
         self.graph_panics < MAX_GRAPH_PANICS
     }
 
+    /// Whether a panic may have left out a key. The next start, perhaps of a repaired build, should try it again.
+    pub fn may_exclude_keys(&self) -> bool {
+        self.tries_first
+    }
+
     /// Runs a step of work on the graphs of the index `name`. After an error, the index must be discarded.
     pub fn on_graphs<R>(
         &mut self,

@@ -52,11 +52,12 @@ impl LiveIndex {
         let (has_gap, keyspace) = (pending.has_gap, pending.keyspace.0.into());
         let exceeded_key_limit = pending.exceeded_key_limit.map(|limit| limit as u64);
         drop(pending);
-        let (index, buffered) = match state.index.save() {
-            Ok(saved) if !has_gap && state.index.corruption().is_none() => match saved {
-                Some(saved) => saved,
-                None => return Captured::NotNow,
-            },
+        if has_gap || state.recovery.may_exclude_keys() || state.index.corruption().is_some() {
+            return Captured::Nothing;
+        }
+        let (index, buffered) = match contain("checkpoint of an index", || state.index.save()) {
+            Ok(Ok(Some(saved))) => saved,
+            Ok(Ok(None)) => return Captured::NotNow,
             _ => return Captured::Nothing,
         };
         let mut unread = self.inbox.scan().clone();

@@ -100,13 +100,19 @@ impl LiveIndex {
         to: Destination<'_>,
         supervisor: &dyn Supervisor<'_>,
     ) -> Result<bool> {
-        let most =
-            if matches!(to, Destination::Memory) { memory_share(supervisor) } else { usize::MAX };
         let state =
             self.state.try_read_for(SAVE_TIMEOUT).filter(|it| it.index.corruption().is_none());
         let Some((plan, effort)) = state.and_then(|state| {
             let effort = state.activity.effort();
-            Some((state.index.plan_merge(effort, to, most)?, effort))
+            let plan = |most| state.index.plan_merge(effort, to, most);
+            let plan = match to {
+                // Only a merge that is due asks the volume.
+                Destination::Folder(folder) => {
+                    plan(usize::MAX).and_then(|_| plan(folder.room() as usize))
+                }
+                Destination::Memory => plan(memory_share(supervisor)),
+            };
+            Some((plan?, effort))
         }) else {
             return Ok(false);
         };

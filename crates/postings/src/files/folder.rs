@@ -44,7 +44,7 @@ impl Folder {
     /// Names a new segment of about so many bytes.
     pub(crate) fn claim_new(self: &Arc<Folder>, bytes: u64) -> io::Result<Claim> {
         self.disk.create_directory(&self.path)?;
-        if self.disk.free_space(&self.path)? < bytes + LEFT_FREE {
+        if self.room() <= bytes {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
         }
         Ok(self.claim(SegmentName(self.disk.random())))
@@ -52,7 +52,12 @@ impl Folder {
 
     /// Whether the volume has no room for a usual flush.
     pub fn is_full(&self) -> bool {
-        self.disk.free_space(&self.path).is_ok_and(|free| free < 2 * LEFT_FREE)
+        self.room() < LEFT_FREE
+    }
+
+    /// Number of bytes that new segments may take.
+    pub fn room(&self) -> u64 {
+        self.disk.free_space(&self.path).map_or(0, |free| free.saturating_sub(LEFT_FREE))
     }
 
     /// Removes the files of all segments that are not open. Other files stay.

@@ -15,11 +15,11 @@ use crate::error::Result;
 use crate::index::Index;
 use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, Space, TermKind, word_of_form};
 
+/// From this limit of expansions on, which is the default, terms are not counted.
+const UNLIMITED: usize = i32::MAX as usize;
+
 /// Gets the text and the postings of a term.
 type Show<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
-
-/// For each layer, the postings of some terms, with the weights of their fields.
-pub(super) type Expanded<'r> = Vec<Vec<(Postings<'r>, f64)>>;
 
 /// The words of one field and language in one layer.
 #[derive(Clone, Copy)]
@@ -77,9 +77,15 @@ impl Index {
 }
 
 impl<'r> Reader<'r> {
-    pub(super) fn expand(self, fields: &[FieldNumber], pattern: &Pattern) -> Result<Expanded<'r>> {
+    /// Passes each term to `found`, with the place of its layer and the weight of its field.
+    pub(super) fn expand(
+        self,
+        fields: &[FieldNumber],
+        pattern: &Pattern,
+        mut found: impl FnMut(usize, Postings<'r>, f64) -> Result<()>,
+    ) -> Result<()> {
         let Reader { index, host, .. } = self;
-        let mut expanded = vec![Vec::new(); index.segments().len() + 1];
+
         let fuzzy =
             if let Pattern::Fuzzy(word, most) = pattern { Fuzzy::new(word, *most) } else { None };
         // Building an automaton takes up to a millisecond.
@@ -96,8 +102,8 @@ impl<'r> Reader<'r> {
                     if !is_word && !matches(text) {
                         return Ok(());
                     }
-                    if is_word || self.max_terms == usize::MAX {
-                        expanded[vocabulary.place].push((postings, weight));
+                    if is_word || self.max_terms >= UNLIMITED {
+                        found(vocabulary.place, postings, weight)?;
                     } else if has_any(&postings, index.indexed(), host)? {
                         first.entry(text.to_vec()).or_default().push((vocabulary.place, postings));
                         (first.len() > self.max_terms).then(|| first.pop_last());
@@ -105,12 +111,9 @@ impl<'r> Reader<'r> {
                     Ok(())
                 })?;
             }
-            first
-                .into_values()
-                .flatten()
-                .for_each(|(place, it)| expanded[place].push((it, weight)));
+            first.into_values().flatten().try_for_each(|(place, it)| found(place, it, weight))?;
         }
-        Ok(expanded)
+        Ok(())
     }
 }
 

@@ -35,11 +35,14 @@ impl Reader<'_> {
         let mut close = RoaringBitmap::new();
         for (layer, batch) in self.index.layers().batches(&documents) {
             let entries = layer.column(ENTRIES)?;
-            let words: usize =
-                batch.iter().map(|it| Entry::decode(entries.get(*it)).records as usize).sum();
-            for documents in
-                batch.chunks(1 + batch.len() / (1 + words * sequence.len() / WORDS_AT_ONCE))
-            {
+            let mut words = 0;
+            let has_room = |document: &u32, _: &u32| {
+                words += Entry::decode(entries.get(*document)).records as usize * sequence.len();
+                let has_room = words < WORDS_AT_ONCE;
+                words *= usize::from(has_room);
+                has_room
+            };
+            for documents in batch.chunk_by(has_room) {
                 let found = sequence.iter().map(|part| self.occurrences(part, documents));
                 let (found, mut lists) = (found.collect::<Result<Vec<_>>>()?, Vec::new());
                 for (place, document) in documents.iter().enumerate() {
@@ -55,8 +58,10 @@ impl Reader<'_> {
     }
 
     fn occurrences(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Occurrences> {
-        let layer = self.index.layers().place_of(documents[0]);
-        let terms = Vec::from_iter(part.iter().flat_map(|words| &words.terms[layer]));
+        let mut terms = Vec::new();
+        for words in part {
+            terms.extend(self.terms_in(words, documents)?);
+        }
         let mut found = Occurrences { positions: Vec::new(), spans: vec![[0; 2]; documents.len()] };
         let mut unsorted = Vec::new();
         for (postings, _) in &terms {

@@ -73,7 +73,7 @@ impl Reader<'_> {
         let mut accepted = RoaringBitmap::new();
         for layer in self.index.layers().all() {
             let count = among.range_cardinality(layer.documents()) as usize;
-            if count == 0 {
+            if count == 0 || range.is_empty() {
                 continue;
             }
             let narrowed = self.by_terms(layer, field, range, count)?.map(|it| it & among);
@@ -102,13 +102,16 @@ impl Reader<'_> {
     ) -> Result<Option<RoaringBitmap>> {
         let space = Space::of(TermKind::Number, field);
         let [first, last] = [range.start(), range.end()].map(|it| space.term(&it.to_be_bytes()));
-        if range.is_empty() || layer.count_between(&first, &last)? >= candidates / VALUES_OF_TERM {
+        let (most, mut left) = (candidates / VALUES_OF_TERM, candidates);
+        if most == 0 || layer.count_between(&first, &last, most)? == most {
             return Ok(None);
         }
         let (mut terms, mut found) = (layer.terms_from(&first)?, Collector::new(layer));
         while let Some((term, postings)) = terms.next_with(&space.0)
             && range.contains(&integer_of(term))
         {
+            let Some(rest) = left.checked_sub(postings.count()) else { return Ok(None) };
+            left = rest;
             found.add(&postings, self.host)?;
         }
         Ok(Some(found.finish()))

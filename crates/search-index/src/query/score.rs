@@ -99,8 +99,8 @@ impl<'r> Scores<'r> {
         entries: Column<'_>,
     ) -> Result<Vec<f64>> {
         let mut scores = vec![0.0; documents.len()];
-        let Some(first) = documents.first() else { return Ok(scores) };
-        for (postings, weight) in &words.terms[self.reader.index.layers().place_of(*first)] {
+
+        for (postings, weight) in self.reader.terms_in(words, documents)? {
             self.reader.host.spend(1 + postings.count().min(documents.len()) / ITEMS_OF_UNIT)?;
             postings.frequencies(documents, |place, count| {
                 scores[place] += f64::from(count) * weight

@@ -1,13 +1,13 @@
 //! Finds the documents that match a query.
 
+use aryavarth_postings::Postings;
 use aryavarth_search::budget::BYTES_OF_UNIT;
 use aryavarth_search::query::{Node, Pattern, Proximity};
 use aryavarth_search::schema::FieldNumber;
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::collector::Collector;
-use super::expand::Expanded;
-use super::{Reader, nearest};
+use super::{ITEMS_OF_UNIT, Reader, nearest};
 use crate::error::Result;
 use crate::terms::{Space, TermKind};
 
@@ -30,12 +30,25 @@ pub(super) enum Scoring<'r> {
 
 /// The terms that a word of the query stands for.
 pub(super) struct Words<'r> {
-    pub terms: Expanded<'r>,
+    /// For each layer, with the weights of their fields.
+    pub terms: Vec<Vec<(Postings<'r>, f64)>>,
     /// Number of documents in the whole index that have one.
     pub documents: u64,
 }
 
 impl<'r> Reader<'r> {
+    /// The terms of a word that a batch of documents may have.
+    pub fn terms_in<'w>(
+        self,
+        words: &'w Words<'r>,
+        documents: &[u32],
+    ) -> Result<impl Iterator<Item = &'w (Postings<'r>, f64)>> {
+        let terms =
+            documents.first().map_or(&[][..], |it| &words.terms[self.index.layers().place_of(*it)]);
+        self.host.spend(terms.len() / ITEMS_OF_UNIT)?;
+        Ok(terms.iter().filter(|(postings, _)| postings.may_have(documents)))
+    }
+
     /// Those of the documents `among` that match.
     pub fn select(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
         let constant = |documents| Matches { documents, scoring: Scoring::Constant };
@@ -120,10 +133,16 @@ impl<'r> Reader<'r> {
         pattern: &Pattern,
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
-        let terms = self.expand(fields, pattern)?;
-        let documents = self.union(&terms)?;
-        let scoring = match fields.iter().any(|field| self.index.schema().fields[*field].is_text())
-        {
+        let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
+        let mut found = Vec::from_iter(self.index.layers().all().map(Collector::new));
+        let mut terms = vec![Vec::new(); found.len()];
+        self.expand(fields, pattern, |layer, postings, weight| {
+            found[layer].add(&postings, self.host)?;
+            terms[layer].extend(is_text.then_some((postings, weight)));
+            Ok(())
+        })?;
+        let documents = found.into_iter().fold(RoaringBitmap::new(), |all, it| all | it.finish());
+        let scoring = match is_text {
             true => Scoring::Words(Words {
                 terms,
                 documents: documents.intersection_len(self.index.indexed()),
@@ -134,19 +153,13 @@ impl<'r> Reader<'r> {
     }
 
     fn lacking(self, field: FieldNumber) -> Result<RoaringBitmap> {
-        let (term, mut terms) = (Space::of(TermKind::Missing, field).0, Vec::new());
-        for layer in self.index.layers().all() {
-            terms.push(Vec::from_iter(layer.find(&term)?.map(|postings| (postings, 0.0))));
-        }
-        self.union(&terms)
-    }
-
-    /// The documents that have one of the terms, current or not.
-    fn union(self, terms: &Expanded<'_>) -> Result<RoaringBitmap> {
         let mut documents = RoaringBitmap::new();
-        for (layer, terms) in self.index.layers().all().zip(terms) {
+        for layer in self.index.layers().all() {
+            let Some(postings) = layer.find(&Space::of(TermKind::Missing, field).0)? else {
+                continue;
+            };
             let mut found = Collector::new(layer);
-            terms.iter().try_for_each(|(postings, _)| found.add(postings, self.host))?;
+            found.add(&postings, self.host)?;
             documents |= found.finish();
         }
         Ok(documents)

@@ -66,10 +66,10 @@ pub enum Part<'a> {
 pub struct Listing {
     pub window: Range<usize>,
     pub sort: Option<(Origin, Direction)>,
-    pub shows_content: bool,
+    pub(crate) shows_content: bool,
     pub shows_scores: bool,
-    pub shows_payloads: bool,
-    pub shows_sort_keys: bool,
+    pub(crate) shows_payloads: bool,
+    pub(crate) shows_sort_keys: bool,
 }
 
 /// The options of `WITHCURSOR`.

@@ -164,7 +164,7 @@ impl Schema {
     }
 
     /// Where the value is that a client calls `name`. `None` if no document can have it.
-    pub fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
+    pub(crate) fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
         match self.find(name) {
             Some(number) => Some(Arc::clone(&self.fields[number].selector)),
             None => Selector::new(self.source, name).ok().map(Arc::new),

@@ -41,9 +41,9 @@ fn restart_without_indexes(cluster: &mut TestCluster, node: usize) {
 }
 
 fn start_without_indexes(cluster: &mut TestCluster, node: usize) {
-    let files = cluster.store(node).join("search-graphs");
+    let files = cluster.store(node).join("segments/search-checkpoint");
     if files.exists() {
-        std::fs::remove_dir_all(files).unwrap();
+        std::fs::remove_file(files).unwrap();
     }
     cluster.run(node);
     cluster.await_healthy();
