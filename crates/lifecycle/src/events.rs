@@ -8,6 +8,7 @@ mod cluster;
 mod containment;
 mod corruption;
 mod following;
+mod index_files;
 mod interruption;
 mod memory;
 mod migration;
@@ -46,6 +47,7 @@ const fn event(name: &'static str, needs: &'static [&'static str], action: Actio
 
 const SINGLE: &[&str] = &["topology=single"];
 const CLUSTER: &[&str] = &["topology!=single"];
+const FILED: &[&str] = &["search-buffer=tiny"];
 const UNSHARDED: &[&str] = &["topology!=sharded"];
 
 /// Only sends its commands. It begins each run, and is not counted in pairs.
@@ -63,6 +65,21 @@ pub static EVENTS: &[Event] = &[
     event("compact", SINGLE, operation::compact),
     event("contain-panics", &[], containment::contain_panics),
     event("pause-indexing", &[], containment::pause_indexing),
+    event("remove-index-files", FILED, index_files::remove),
+    event("corrupt-index-files", FILED, index_files::corrupt),
+    event("put-back-index-files", FILED, index_files::put_back),
+    event("fill-index-disk", FILED, index_files::fill_disk),
+    // Backups and RDB files would have the lost writes, too.
+    event(
+        "lose-log-below-index",
+        &["search-buffer=tiny", "topology=single", "backup-to=no", "files=none"],
+        index_files::outlast_log,
+    ),
+    event(
+        "snapshot-below-index",
+        &["search-buffer=tiny", "topology=replicated"],
+        index_files::outlast_snapshot,
+    ),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
     event("read-changes", &["changes-keep=yes", "topology!=sharded"], operation::read_changes),

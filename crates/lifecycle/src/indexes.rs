@@ -13,7 +13,7 @@ use aryavarth_resp::Value;
 
 use crate::client::{Client, Words, text, words, words_with};
 use crate::events::OwnKeys;
-use crate::failure::{Result, fault, retry};
+use crate::failure::{Failure, Result, fault, retry};
 use crate::script::Step;
 use crate::world::World;
 
@@ -122,19 +122,15 @@ impl Indexes {
         let (searches, wanted): (Vec<Words>, Vec<_>) =
             searches(&hashes, &documents).into_iter().unzip();
         let found = retry("the searches", || world.site.endpoint().connect()?.require(&searches))?;
-        for ((search, mut wanted), found) in searches.iter().zip(wanted).zip(found) {
-            let mut found: Vec<String> = found.elements().iter().skip(1).map(row).collect();
-            // Keys with equal distances have no order, so only the distances are compared.
-            if search.contains(&b"RETURN".to_vec()) {
-                found = found.into_iter().skip(1).step_by(2).collect();
-            } else {
-                found.sort();
-                wanted.sort();
-            }
-            if found != wanted {
-                let query = search[2].escape_ascii();
-                return fault(format!("search for {query}: wanted {wanted:?}, found {found:?}"));
-            }
+        compare(&searches, &wanted, &found)?;
+        // Each node has its own index. A follower may lag.
+        for at in
+            (0..world.site.nodes.len()).filter(|_| world.configuration.has("topology=replicated"))
+        {
+            retry("the searches on each node", || {
+                let found = world.site.connect_to_node(at)?.require(&searches)?;
+                compare(&searches, &wanted, &found).map_err(Failure::transient)
+            })?;
         }
         Ok(())
     }
@@ -169,6 +165,24 @@ impl Indexes {
         }
         Ok(())
     }
+}
+
+fn compare(searches: &[Words], wanted: &[Vec<String>], found: &[Value]) -> Result {
+    for ((search, mut wanted), found) in searches.iter().zip(wanted.to_vec()).zip(found) {
+        let mut found: Vec<String> = found.elements().iter().skip(1).map(row).collect();
+        // Keys with equal distances have no order, so only the distances are compared.
+        if search.contains(&b"RETURN".to_vec()) {
+            found = found.into_iter().skip(1).step_by(2).collect();
+        } else {
+            found.sort();
+            wanted.sort();
+        }
+        if found != wanted {
+            let query = search[2].escape_ascii();
+            return fault(format!("search for {query}: wanted {wanted:?}, found {found:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// Creates the lasting indexes, sends further commands, and gives the model the same definitions.

@@ -75,6 +75,11 @@ pub const SETTINGS: &[Setting] = &[
         name: "memory-budget",
         choices: &[("ample", ""), ("tiny", "memory-budget 16kb\nsegment-size 1mb")],
     },
+    // With a tiny buffer, nearly all documents of search indexes are in files.
+    Setting {
+        name: "search-buffer",
+        choices: &[("ample", ""), ("tiny", "search-buffer-size 4kb")],
+    },
 ];
 
 /// The position of a choice for each row of `SETTINGS`.

@@ -163,6 +163,11 @@ impl TestServer {
         drop(self);
     }
 
+    /// As [`kill`](TestServer::kill), but it can be started again.
+    pub fn crash(&mut self) {
+        self.process = None;
+    }
+
     /// A graceful shutdown. Returns the exit code.
     pub fn terminate(mut self) -> Option<i32> {
         self.process.as_mut().unwrap().terminate().expect("the server does not end").code()

@@ -66,6 +66,7 @@ impl LiveIndex {
 
     /// Empties the index. Its graphs are kept, as building them takes far longer than the scan.
     fn begin_scan(&self, state: &mut State, supervisor: &dyn Supervisor<'_>) -> Result<()> {
+        tracing::info!(index = %self.name.escape_ascii(), "building search index");
         let phase = std::mem::replace(&mut state.phase, Phase::Loading);
         self.percent.store(0, Ordering::Relaxed);
         self.is_too_large.store(false, Ordering::Relaxed);

@@ -47,7 +47,12 @@ impl Folder {
         if self.room() <= bytes {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
         }
-        Ok(self.claim(SegmentName(self.disk.random())))
+        loop {
+            let name = SegmentName(self.disk.random());
+            if self.in_use.lock().insert(name) {
+                return Ok(self.claim(name));
+            }
+        }
     }
 
     /// Whether the volume has no room for a usual flush.

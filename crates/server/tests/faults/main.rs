@@ -19,5 +19,6 @@ mod machine;
 mod replacement;
 mod replica;
 mod scripts;
+mod search;
 mod small_volume;
 mod sync;

@@ -25,6 +25,7 @@ mod rewriting;
 mod roles;
 mod saving;
 mod search;
+mod search_files;
 mod search_memory;
 mod service;
 mod settings;

@@ -1,0 +1,163 @@
+//! Events after which the files of search indexes cannot be trusted, or cannot be written.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use crate::client::words;
+use crate::failure::{Result, eventually, fault, retry};
+use crate::process::{self, Server};
+use crate::world::World;
+
+const SEGMENTS: &str = "search";
+const CHECKPOINT: &str = "segments/search-checkpoint";
+const SEARCH: &str = "FT.SEARCH hashes * LIMIT 0 0 TIMEOUT 0";
+
+/// Documents that fill a tiny buffer several times.
+fn documents(tag: &str) -> Vec<String> {
+    (0..9).map(|key| format!("HSET filed{key} m1 {tag} m2 quick,brown,fox count {key}")).collect()
+}
+
+fn segment_files(node: &Server) -> Vec<PathBuf> {
+    let entries = fs::read_dir(node.dir.join(SEGMENTS)).into_iter().flatten().flatten();
+    let mut files = Vec::from_iter(entries.map(|entry| entry.path()));
+    files.sort();
+    files
+}
+
+/// Stops the site, once each node has files.
+fn stop_with_files(world: &mut World<'_>) -> Result {
+    world.write(&documents("ann"))?;
+    await_files(world)?;
+    world.site.stop()
+}
+
+fn await_files(world: &World<'_>) -> Result {
+    let has_files =
+        |node: &Server| node.dir.join(CHECKPOINT).exists() && !segment_files(node).is_empty();
+    eventually("the files of indexes", || Ok(world.site.nodes.iter().all(has_files)))
+}
+
+fn copy(from: &Path, to: &Path) -> Result {
+    process::run(Path::new("cp"), &["-rT", &from.to_string_lossy(), &to.to_string_lossy()])
+        .map(drop)
+}
+
+/// Changes the checkpoint, one file of a segment, or all of them.
+fn spoil(world: &mut World<'_>, lines: &[String], change: impl Fn(&Path) -> Result) -> Result {
+    stop_with_files(world)?;
+    for (turn, node) in (lines.concat().len()..).zip(&world.site.nodes) {
+        let files = segment_files(node);
+        match turn % 3 {
+            0 => change(&node.dir.join(CHECKPOINT))?,
+            1 => change(&files[turn % files.len()])?,
+            _ => files.iter().try_for_each(|file| change(file))?,
+        }
+    }
+    world.site.start()?;
+    world.write(lines)
+}
+
+pub fn remove(world: &mut World<'_>, lines: &[String]) -> Result {
+    spoil(world, lines, |file| Ok(fs::remove_file(file)?))
+}
+
+pub fn corrupt(world: &mut World<'_>, lines: &[String]) -> Result {
+    spoil(world, lines, |file| {
+        let mut bytes = fs::read(file)?;
+        let place = lines.concat().len() % bytes.len().max(1);
+        bytes.get_mut(place).into_iter().for_each(|byte| *byte ^= 1);
+        Ok(fs::write(file, bytes)?)
+    })
+}
+
+/// The files are older than the log. Each node but the first gets those of another store.
+pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
+    stop_with_files(world)?;
+    let kept = PathBuf::from(world.path("index-files"));
+    copy(&world.site.nodes[0].dir, &kept)?;
+    world.site.start()?;
+    world.write(&[&documents("bob"), &["UNLINK filed3".to_owned()][..], lines].concat())?;
+    world.site.kill();
+    for node in &world.site.nodes {
+        [SEGMENTS, CHECKPOINT]
+            .iter()
+            .try_for_each(|name| copy(&kept.join(name), &node.dir.join(name)))?;
+    }
+    world.site.start()
+}
+
+/// The files have writes that the log has lost, as after a power cut on a disk that ignores syncs. Other
+/// writes then get their sequences.
+pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
+    stop_with_files(world)?;
+    let (kept, dir) = (PathBuf::from(world.path("log")), world.site.nodes[0].dir.clone());
+    copy(&dir.join("segments"), &kept)?;
+    world.site.start()?;
+    let endpoint = world.site.endpoint();
+    let lost = documents("lost").iter().map(|line| words(line)).chain([words(SEARCH)]).collect();
+    endpoint.connect()?.require(&endpoint.renamed(lost))?;
+    world.site.stop()?;
+    let files = PathBuf::from(world.path("index-files"));
+    copy(&dir, &files)?;
+    fs::remove_dir_all(dir.join("segments"))?;
+    fs::rename(kept, dir.join("segments"))?;
+    world.site.start()?;
+    world.write(lines)?;
+    world.site.stop()?;
+    [SEGMENTS, CHECKPOINT].iter().try_for_each(|name| copy(&files.join(name), &dir.join(name)))?;
+    world.site.start()?;
+    eventually("the refusal of the files", || {
+        Ok(world.site.nodes[0].log().contains("indexes not used"))
+    })
+}
+
+/// A node gets a Raft snapshot while its files have the keys from before.
+pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(&documents("ann"))?;
+    await_files(world)?;
+    world.site.configure("CONFIG SET raft-log-keep 0")?;
+    let mut behind = world.site.nodes.remove((world.site.leader()? + 1) % world.site.nodes.len());
+    behind.kill();
+    world.write(&[&documents("bob"), &["UNLINK filed3".to_owned()][..], lines].concat())?;
+    eventually("a purged log", || {
+        let status = ["--json", "--addr", &world.site.address(), "cluster", "status"];
+        let status = world.command_line(&status).unwrap_or_else(|failure| failure.to_string());
+        Ok(status.rsplit("\"log_held\":").next().is_some_and(|held| held.starts_with('0')))
+    })?;
+    let snapshots = |node: &Server| node.log().matches("snapshot installed").count();
+    let earlier = snapshots(&behind);
+    behind.arguments = vec!["--loglevel".into(), "debug".into()];
+    behind.start()?;
+    behind.arguments.clear();
+    eventually("a snapshot", || Ok(snapshots(&behind) > earlier))?;
+    // It must also find the changes of the snapshot in its log.
+    behind.kill();
+    behind.start()?;
+    world.site.nodes.insert(0, behind);
+    world.site.await_health()
+}
+
+/// The folder of the segments is on a volume without free space, and later on the usual one.
+pub fn fill_disk(world: &mut World<'_>, lines: &[String]) -> Result {
+    stop_with_files(world)?;
+    for node in &world.site.nodes {
+        fs::remove_dir_all(node.dir.join(SEGMENTS))?;
+        symlink("/proc", node.dir.join(SEGMENTS))?;
+    }
+    let refusals = |node: &Server| node.log().matches("search: disk full").count();
+    let earlier = Vec::from_iter(world.site.nodes.iter().map(refusals));
+    world.site.start()?;
+    for (node, earlier) in world.site.nodes.iter().zip(earlier) {
+        eventually("a full disk in the log", || Ok(refusals(node) > earlier))?;
+    }
+    world.write(&documents("full"))?;
+    let search = SEARCH.replace('*', "@m1:{full}");
+    let found = retry("a search", || world.site.endpoint().connect()?.call(&search))?;
+    if crate::client::text(&found) != "[9]" {
+        return fault(format!("a search on a full disk: {found:?}"));
+    }
+    world.site.nodes.iter().try_for_each(|node| fs::remove_file(node.dir.join(SEGMENTS)))?;
+    await_files(world)?;
+    world.write(lines)
+}
