@@ -1,14 +1,56 @@
 //! The newest documents, in memory. Each can be found as soon as it is added.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::columns::GrowingColumn;
 
 #[derive(Default)]
 pub struct Buffer {
-    pub(crate) terms: BTreeMap<Box<[u8]>, List>,
+    pub(crate) terms: BTreeMap<Term, List>,
     pub(crate) columns: Vec<GrowingColumn>,
     documents: u32,
+}
+
+/// Most terms are short, and are compared as one integer.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Term {
+    /// Padded with zeros.
+    start: [u8; INLINE],
+    /// Of the part in `start`.
+    length: u8,
+    /// All bytes of a longer term.
+    long: Option<Box<[u8]>>,
+}
+
+const INLINE: usize = 16;
+
+impl From<&[u8]> for Term {
+    fn from(bytes: &[u8]) -> Term {
+        let (mut start, length) = ([0; INLINE], bytes.len().min(INLINE));
+        start[..length].copy_from_slice(&bytes[..length]);
+        Term { start, length: length as u8, long: (bytes.len() > INLINE).then(|| bytes.into()) }
+    }
+}
+
+impl Term {
+    pub fn bytes(&self) -> &[u8] {
+        self.long.as_deref().unwrap_or(&self.start[..self.length.into()])
+    }
+}
+
+impl Ord for Term {
+    #[inline]
+    fn cmp(&self, other: &Term) -> Ordering {
+        let by_start = u128::from_be_bytes(self.start).cmp(&u128::from_be_bytes(other.start));
+        by_start.then_with(|| (self.length, &self.long).cmp(&(other.length, &other.long)))
+    }
+}
+
+impl PartialOrd for Term {
+    fn partial_cmp(&self, other: &Term) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// The postings of a term.
@@ -33,13 +75,10 @@ impl Buffer {
 
     /// Adds an occurrence. Positions must not decrease. Returns whether the buffer lacked the term.
     pub fn add_term(&mut self, term: &[u8], position: u32) -> bool {
-        let document = self.documents - 1;
-        if let Some(list) = self.terms.get_mut(term) {
-            list.add(document, position);
-            return false;
-        }
-        self.terms.entry(term.into()).or_default().add(document, position);
-        true
+        let list = self.terms.entry(term.into()).or_default();
+        let is_new = list.documents == 0;
+        list.add(self.documents - 1, position);
+        is_new
     }
 
     /// Adds a term without documents. Merges keep it as long as its [target](crate::Merge::target_of).

@@ -1,12 +1,11 @@
 //! Reads the terms and columns of a buffer or a segment.
 
 use std::collections::btree_map;
-use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 
 use tantivy::termdict::TermStreamer;
 
-use crate::buffer::{Buffer, List};
+use crate::buffer::{Buffer, List, Term};
 use crate::columns::{Column, GrowingColumn};
 use crate::error::Result;
 use crate::fuzzy::{Fuzzy, Prefixed};
@@ -67,7 +66,7 @@ impl<'l> Layer<'l> {
     pub fn find(self, term: &[u8]) -> Result<Option<Postings<'l>>> {
         Ok(match self.source {
             Source::Buffer(buffer) => {
-                buffer.terms.get(term).map(|it| Postings::buffered(it, self.base))
+                buffer.terms.get(&term.into()).map(|it| Postings::buffered(it, self.base))
             }
             Source::Segment(segment) => {
                 let found = segment.reader.terms().get(term).map_err(|it| segment.fail(it))?;
@@ -79,9 +78,7 @@ impl<'l> Layer<'l> {
     /// The terms from `first` on, in order.
     pub fn terms_from(self, first: &[u8]) -> Result<Terms<'l>> {
         let stream = match self.source {
-            Source::Buffer(it) => {
-                Stream::Buffer(it.terms.range::<[u8], _>((Included(first), Unbounded)))
-            }
+            Source::Buffer(it) => Stream::Buffer(it.terms.range(Term::from(first)..)),
             Source::Segment(segment) => {
                 Stream::Segment(segment, stream_from(segment, first)?.into())
             }
@@ -93,11 +90,7 @@ impl<'l> Layer<'l> {
     pub fn count_between(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
         let segment = match self.source {
             Source::Buffer(it) => {
-                return Ok(it
-                    .terms
-                    .range::<[u8], _>((Included(first), Excluded(end)))
-                    .take(most)
-                    .count());
+                return Ok(it.terms.range(Term::from(first)..end.into()).take(most).count());
             }
             Source::Segment(segment) => segment,
         };
@@ -143,7 +136,7 @@ pub struct Terms<'l> {
 }
 
 enum Stream<'l> {
-    Buffer(btree_map::Range<'l, Box<[u8]>, List>),
+    Buffer(btree_map::Range<'l, Term, List>),
     Segment(&'l Segment, Box<TermStreamer<'l>>),
 }
 
@@ -152,7 +145,7 @@ impl<'l> Terms<'l> {
     pub fn next_with(&mut self, prefix: &[u8]) -> Option<(&[u8], Postings<'l>)> {
         let next = match &mut self.stream {
             Stream::Buffer(terms) => {
-                terms.next().map(|(term, list)| (&**term, Postings::buffered(list, self.base)))
+                terms.next().map(|(term, list)| (term.bytes(), Postings::buffered(list, self.base)))
             }
             Stream::Segment(segment, terms) => terms
                 .next()

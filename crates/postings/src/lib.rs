@@ -13,6 +13,7 @@
 //! - No byte of a file is used before its checksum has matched.
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
+mod batch;
 mod buffer;
 mod columns;
 mod error;
@@ -21,6 +22,7 @@ mod fuzzy;
 mod layer;
 mod library;
 mod merge;
+mod positions;
 mod postings;
 mod segment;
 #[cfg(test)]
@@ -33,5 +35,6 @@ pub use self::files::{Folder, SegmentName};
 pub use self::fuzzy::Fuzzy;
 pub use self::layer::{Layer, Terms};
 pub use self::merge::{Destination, Merge};
+pub use self::positions::Positions;
 pub use self::postings::Postings;
 pub use self::segment::Segment;

@@ -2,12 +2,14 @@
 
 use std::cell::Cell;
 
-use tantivy::postings::{BlockSegmentPostings, Postings as _, SegmentPostings, TermInfo};
+use tantivy::postings::{BlockSegmentPostings, Postings as _, TermInfo};
 use tantivy::schema::IndexRecordOption::{self, Basic, WithFreqs, WithFreqsAndPositions};
 use tantivy::{DocSet, TERMINATED};
 
+use crate::batch::Batch;
 use crate::buffer::List;
 use crate::error::Result;
+use crate::positions::Positions;
 use crate::segment::Segment;
 
 #[derive(Clone)]
@@ -16,6 +18,9 @@ pub struct Postings<'l> {
     base: u32,
     /// No document is between these two. So a rare term is not opened for each batch.
     gap: Cell<(u32, u32)>,
+    /// Where the next batch of positions continues: the lowest number that a block can have, and the count of
+    /// the positions before that block.
+    last_block: Cell<(u32, u64)>,
 }
 
 #[derive(Clone)]
@@ -26,11 +31,21 @@ enum Source<'l> {
 
 impl<'l> Postings<'l> {
     pub(crate) fn buffered(list: &'l List, base: u32) -> Postings<'l> {
-        Postings { source: Source::Buffered(list), base, gap: Cell::default() }
+        Postings {
+            source: Source::Buffered(list),
+            base,
+            gap: Cell::default(),
+            last_block: Cell::default(),
+        }
     }
 
     pub(crate) fn stored(segment: &'l Segment, info: TermInfo, base: u32) -> Postings<'l> {
-        Postings { source: Source::Stored(segment, info), base, gap: Cell::default() }
+        Postings {
+            source: Source::Stored(segment, info),
+            base,
+            gap: Cell::default(),
+            last_block: Cell::default(),
+        }
     }
 
     /// Number of documents.
@@ -74,7 +89,9 @@ impl<'l> Postings<'l> {
         match &self.source {
             Source::Buffered(list) => list.iter().for_each(|(it, all)| show(self.base + it, all)),
             Source::Stored(segment, info) => {
-                let mut cursor = cursor(segment, info)?;
+                let cursor =
+                    segment.reader.read_postings_from_terminfo(info, WithFreqsAndPositions);
+                let mut cursor = cursor.map_err(|error| segment.fail(error))?;
                 while cursor.doc() != TERMINATED {
                     cursor.positions(positions);
                     show(self.base + cursor.doc(), positions);
@@ -92,10 +109,11 @@ impl<'l> Postings<'l> {
         documents.first() <= Some(&before) || documents.last() >= Some(&behind)
     }
 
-    /// `seek` finds the first document of the segment from one on.
-    fn note_gap_behind(&self, documents: &[u32], seek: impl FnOnce(u32) -> u32) {
+    /// `blocks` is not past the block that would have the last of `documents`.
+    fn note_gap_behind(&self, documents: &[u32], blocks: &mut BlockSegmentPostings) {
         if let Some(&last) = documents.last() {
-            self.gap.set((last, self.base.saturating_add(seek(last + 1 - self.base))));
+            let next = blocks.seek(last + 1 - self.base);
+            self.gap.set((last, self.base.saturating_add(blocks.doc(next))));
         }
     }
 
@@ -103,69 +121,66 @@ impl<'l> Postings<'l> {
     /// occurrences. They are sorted, and belong to the layer.
     #[inline]
     pub fn frequencies(&self, documents: &[u32], mut show: impl FnMut(usize, u32)) -> Result<()> {
-        let Source::Stored(segment, info) = &self.source else {
-            return self.positions(documents, |place, all| show(place, all.len() as u32));
-        };
-        let (mut blocks, mut place) = (blocks(segment, info, WithFreqs)?, 0);
-        while let Some(wanted) = documents.get(place) {
-            let first = blocks.seek(wanted - self.base);
-            if first >= blocks.docs().len() {
-                break;
-            }
-            for (document, frequency) in blocks.docs()[first..].iter().zip(&blocks.freqs()[first..])
-            {
-                if seek(documents, &mut place, self.base + document) {
-                    show(place, *frequency);
-                    place += 1;
-                }
-            }
-        }
-        self.note_gap_behind(documents, |first| {
-            let place = blocks.seek(first);
-            blocks.doc(place)
-        });
-        Ok(())
-    }
-
-    /// As [`frequencies`](Postings::frequencies), with the positions.
-    #[inline]
-    pub fn positions(&self, documents: &[u32], mut show: impl FnMut(usize, &[u32])) -> Result<()> {
-        let mut place = 0;
-        match &self.source {
+        let (segment, info) = match &self.source {
+            Source::Stored(segment, info) => (segment, info),
             Source::Buffered(list) => {
-                for (document, positions) in list.iter() {
-                    if seek(documents, &mut place, self.base + document) {
-                        show(place, positions);
-                    }
-                }
+                self.shared(list, documents).for_each(|(place, all)| show(place, all.len() as u32));
+                return Ok(());
             }
-            Source::Stored(segment, info) => {
-                let (mut cursor, mut positions) = (cursor(segment, info)?, Vec::new());
-                while let Some(wanted) = documents.get(place)
-                    && cursor.seek((wanted - self.base).max(cursor.doc())) != TERMINATED
-                {
-                    if seek(documents, &mut place, self.base + cursor.doc()) {
-                        cursor.positions(&mut positions);
-                        show(place, &positions);
-                        place += 1;
-                    }
-                }
-                self.note_gap_behind(documents, |first| cursor.seek(first.max(cursor.doc())));
+        };
+        let mut blocks = blocks(segment, info, WithFreqs)?;
+        let mut batch = Batch::new(documents, self.base, self.count());
+        while batch.next().is_some_and(|next| blocks.seek(next) < blocks.docs().len()) {
+            for &(at, place) in batch.shared_with(blocks.docs()) {
+                show(place as usize, blocks.freq(at as usize));
             }
         }
+        self.note_gap_behind(documents, &mut blocks);
         Ok(())
     }
-}
 
-/// Advances `place` to the first of `documents` that is not below `wanted`. Returns whether it is equal.
-#[inline]
-fn seek(documents: &[u32], place: &mut usize, wanted: u32) -> bool {
-    if let Some(next) = documents.get(*place).filter(|next| **next < wanted) {
-        // The numbers are distinct.
-        let end = documents.len().min(*place + (wanted - next) as usize);
-        *place += documents[*place..end].partition_point(|it| *it < wanted);
+    /// As [`frequencies`](Postings::frequencies), but adds the positions to `found`.
+    pub fn positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
+        let (segment, info) = match &self.source {
+            Source::Stored(segment, info) => (segment, info),
+            Source::Buffered(list) => {
+                self.shared(list, documents).for_each(|(place, all)| found.add(place as u32, all));
+                return Ok(());
+            }
+        };
+        let (mut blocks, mut reader) =
+            (blocks(segment, info, WithFreqs)?, segment.positions(info)?);
+        let mut batch = Batch::new(documents, self.base, self.count());
+        let (mut first, mut offset) =
+            Some(self.last_block.get()).filter(|it| Some(it.0) <= batch.next()).unwrap_or_default();
+        blocks.seek(first);
+        while let (Some(next), Some(&last)) = (batch.next(), blocks.docs().last()) {
+            if last < next {
+                (first, offset) =
+                    (last + 1, offset + u64::from(blocks.freqs().iter().sum::<u32>()));
+                blocks.advance();
+            } else {
+                found.add_block(
+                    &mut reader,
+                    offset,
+                    blocks.freqs(),
+                    batch.shared_with(blocks.docs()),
+                );
+                self.last_block.set((first, offset));
+            }
+        }
+        self.note_gap_behind(documents, &mut blocks);
+        Ok(())
     }
-    documents.get(*place) == Some(&wanted)
+
+    fn shared(
+        &self,
+        list: &'l List,
+        documents: &[u32],
+    ) -> impl Iterator<Item = (usize, &'l [u32])> {
+        list.iter()
+            .filter_map(|(it, all)| Some((documents.binary_search(&(self.base + it)).ok()?, all)))
+    }
 }
 
 fn blocks(
@@ -174,9 +189,4 @@ fn blocks(
     parts: IndexRecordOption,
 ) -> Result<BlockSegmentPostings> {
     segment.reader.read_block_postings_from_terminfo(info, parts).map_err(|it| segment.fail(it))
-}
-
-fn cursor(segment: &Segment, info: &TermInfo) -> Result<SegmentPostings> {
-    let cursor = segment.reader.read_postings_from_terminfo(info, WithFreqsAndPositions);
-    cursor.map_err(|error| segment.fail(error))
 }

@@ -8,13 +8,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use aryavarth_heap::HeapMeter;
 use tantivy::InvertedIndexReader;
+use tantivy::directory::FileHandle;
+use tantivy::positions::PositionReader;
+use tantivy::postings::TermInfo;
 
 use crate::columns::{Column, ColumnTable};
 use crate::error::{PostingsError, Result};
 use crate::files::{CheckedFile, Claim, EXTENSIONS, Folder, SegmentName};
 use crate::library;
 
-/// The place of that file in [`EXTENSIONS`].
+/// The places of these files in [`EXTENSIONS`].
+const POSITIONS: usize = 2;
 const COLUMNS: usize = 3;
 
 pub struct Segment {
@@ -104,6 +108,12 @@ impl Segment {
     /// Marks the segment as corrupt.
     pub fn fail(&self, detail: impl Display) -> PostingsError {
         fail(&self.files, detail)
+    }
+
+    pub(crate) fn positions(&self, term: &TermInfo) -> Result<PositionReader> {
+        // The only field begins its file.
+        let bytes = self.files[POSITIONS].read_bytes(term.positions_range.clone());
+        bytes.and_then(PositionReader::open).map_err(|error| self.fail(error))
     }
 
     pub(crate) fn columns(&self) -> usize {

@@ -15,7 +15,7 @@ fn buffer(documents: impl Iterator<Item = u32>) -> Buffer {
         buffer.begin_document();
         for step in [1, 2, 3, 7, 250].into_iter().filter(|step| document % step == 0) {
             let term = step.to_string();
-            (0..=document % 3)
+            (0..=document % 6)
                 .for_each(|it| _ = buffer.add_term(term.as_bytes(), it * step + document));
             buffer.add_link(format!(">{term}").as_bytes());
             buffer.add_value(usize::from(step > 3), term.as_bytes());
@@ -45,12 +45,19 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
             layer.count_between(term, b"z", 5)?
         ));
         postings.each(|document| lines.push(document.to_string()))?;
-        for step in [1, 5, 200] {
+        for step in [1, 5, 40, 200] {
             let all: Vec<u32> = layer.documents().step_by(step).collect();
             for some in all.chunks(150 / step + 1).filter(|some| postings.may_have(some)) {
                 postings
                     .frequencies(some, |place, count| lines.push(format!("{place} {count}")))?;
-                postings.positions(some, |place, all| lines.push(format!("{place} {all:?}")))?;
+                let mut found = Positions::default();
+                postings.positions(some, &mut found)?;
+                lines.extend(
+                    found
+                        .signatures()
+                        .enumerate()
+                        .map(|(at, it)| format!("{it} {:?}", found.nth(at))),
+                );
             }
         }
     }

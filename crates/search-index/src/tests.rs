@@ -16,7 +16,7 @@ use crate::{Counts, Effort, Index, SavedGraphs};
 const WORDS: [&str; 12] =
     ["run", "runs", "running", "runner", "cat", "cats", "dog", "dig", "the", "über", "a_b", "42"];
 const TAGS: [&str; 5] = ["red", "Red", "reed", "blue", "light blue"];
-const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM|g TAG INDEXMISSING|n NUMERIC|p GEO|\
+const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM SORTABLE|g TAG INDEXMISSING SORTABLE|n NUMERIC|p GEO|\
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|\
     w VECTOR HNSW 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC COSINE";
 const DEFAULTS: Defaults = Defaults::UNLIMITED;
@@ -197,8 +197,11 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
         "SEARCH WITHSCORES LIMIT 2 3",
         "SEARCH SORTBY n DESC RETURN 1 t",
         "SEARCH SORTBY u LIMIT 0 0",
+        "SEARCH SORTBY t",
         "AGGREGATE GROUPBY 1 @g REDUCE COUNT 0 REDUCE MAX 1 @n SORTBY 1 @g",
         "AGGREGATE GROUPBY 1 @n REDUCE COUNT 0 REDUCE MAX 1 @n REDUCE COUNT_DISTINCT 1 @n",
+        "AGGREGATE LOAD 1 u GROUPBY 1 @u REDUCE COUNT 0",
+        "AGGREGATE LOAD 1 g GROUPBY 1 @g REDUCE COUNT 0",
         "AGGREGATE LOAD 1 __key APPLY @n*2 AS m LIMIT 1 4",
     ] {
         let request = request(index.schema(), &text, &vector, options);

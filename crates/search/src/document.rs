@@ -9,7 +9,7 @@ use aryavarth_values::geo::Point;
 use crate::budget::{BYTES_OF_UNIT, CHECK_INTERVAL, Memory};
 use crate::error::{SearchError, quoted};
 use crate::row::{Row, Value, lookup_cost};
-use crate::schema::{Field, FieldKind, Flag, Schema, Selector, Source, VectorField};
+use crate::schema::{Field, FieldKind, FieldNumber, Flag, Schema, Selector, Source, VectorField};
 use crate::term_list::TermList;
 use crate::text::{self, Language, lower_case};
 use crate::words::parse_number;
@@ -68,6 +68,8 @@ pub enum Values {
 pub struct Document {
     /// For each field: its values, and the text by which it is sorted if it is `SORTABLE`.
     pub fields: Vec<(Values, Option<Vec<u8>>)>,
+    /// The sortable texts and tags for which a request gets another value than their sort key.
+    pub inexact: Vec<FieldNumber>,
     pub language: Language,
     pub score: f64,
 }
@@ -313,8 +315,18 @@ impl Document {
         let mut length = Length { bytes: 0, memory };
         let fields =
             schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));
+        let fields: Vec<_> = fields.collect::<Extracted<_>>()?;
+        let is_inexact = |&number: &FieldNumber| {
+            let (field, sort_key) = (&schema.fields[number], &fields[number].1);
+            field.is_sorted_by_text()
+                && match opened.value(&field.selector, JsonForm::All).unwrap_or_default() {
+                    Value::Text(text) => Some(text) != *sort_key,
+                    other => other != Value::Null,
+                }
+        };
         Ok(Some(Document {
-            fields: fields.collect::<Extracted<_>>()?,
+            inexact: (0..fields.len()).filter(is_inexact).collect(),
+            fields,
             language,
             score: score.filter(|score| score.is_finite()).unwrap_or(schema.score),
         }))
@@ -334,8 +346,8 @@ fn extract(
         return Ok((vectors.map_or(Values::Missing, Values::Vectors), None));
     }
     let Some(scalars) = opened.scalars(field, length)? else { return Ok((Values::Missing, None)) };
-    let is_sorted_by_text = field.has(Flag::Sortable) && !matches!(field.kind, FieldKind::Numeric);
-    let sort_key = scalars.first().filter(|_| is_sorted_by_text).cloned().map(|text| {
+
+    let sort_key = scalars.first().filter(|_| field.is_sorted_by_text()).cloned().map(|text| {
         let keeps_case = schema.source == Source::Json
             || field.has(Flag::Unnormalized)
             || field.has(Flag::CaseSensitive);

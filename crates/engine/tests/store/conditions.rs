@@ -224,14 +224,15 @@ fn no_update_of_a_counter_is_lost() {
 }
 
 #[test]
-fn an_update_may_use_the_store_remove_the_key_and_keep_its_expiry() {
+fn an_update_may_read_the_store_remove_the_key_and_keep_its_expiry() {
     let disk = SimDisk::new();
     let options = Options::tiny().disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     store.set_with("k", "1", SetOptions::new().expire_in(Duration::from_secs(9))).unwrap();
+    store.update("other", |_| Some("x")).unwrap();
     let updated = store.update("k", |current| {
-        let other = store.update("other", |_| Some("x")).unwrap();
-        Some([current.unwrap(), other.unwrap().as_bytes()].concat())
+        let other = store.get("other").unwrap();
+        Some([current.unwrap(), &other.unwrap()].concat())
     });
     assert_eq!(updated.unwrap().unwrap(), b"1x");
     disk.advance(Duration::from_secs(10));

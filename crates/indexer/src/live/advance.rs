@@ -58,6 +58,8 @@ impl LiveIndex {
         if percent == 100 {
             state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
             state.phase = Phase::Following;
+            // Unless writes follow, it is flushed and merged at once.
+            state.activity = Default::default();
             self.storage.note_change();
         }
         self.percent.store(percent, Ordering::Relaxed);

@@ -33,17 +33,17 @@ const MUCH: usize = 1 << 20;
 /// Times of the monotonic clock.
 #[derive(Default)]
 pub(super) struct Activity {
-    last_change: Duration,
+    last_change: Option<Duration>,
     last_flush: Duration,
 }
 
 impl Activity {
     pub fn note_change(&mut self) {
-        self.last_change = clock::monotonic();
+        self.last_change = Some(clock::monotonic());
     }
 
     fn is_idle(&self) -> bool {
-        clock::monotonic() > self.last_change + IDLE_TIME
+        self.last_change.is_none_or(|last| clock::monotonic() > last + IDLE_TIME)
     }
 
     fn effort(&self) -> Effort {
@@ -62,6 +62,8 @@ impl LiveIndex {
         let full = full.min(memory_share(supervisor));
         let share = self.usage.share(FULL_BUFFERS * full);
         let most = match state.activity.is_idle() {
+            // Better than emptying an index.
+            _ if self.usage.total_memory() > supervisor.memory_limit() => full.min(LEAST / 4),
             true => (full / IDLE_SHARE).min(share / 2),
             false if self.usage.total_buffers() > FULL_BUFFERS * full => full.min(share),
             false => full,

@@ -112,6 +112,11 @@ impl Index {
     fn add_fields(&mut self, document: &Document, memory: &dyn Memory) -> Result<()> {
         let language = document.language;
         self.summary.languages |= 1 << language.number();
+        for field in document.inexact.iter().map(|field| *field as u32) {
+            if let Err(place) = self.summary.inexact.binary_search(&field) {
+                self.summary.inexact.insert(place, field);
+            }
+        }
         self.layers.change_buffer(|buffer| {
             let mut writer =
                 FieldWriter { buffer, memory, language, position: 0, term: Vec::new() };
@@ -166,10 +171,8 @@ impl FieldWriter<'_> {
         values: &Values,
         sort_key: Option<&[u8]>,
     ) -> Result<()> {
-        let is_sorted_by_text =
-            field.has(Flag::Sortable) && !matches!(field.kind, FieldKind::Numeric);
-        if is_sorted_by_text && *values != Values::Missing {
-            for part in [&[0], sort_key.unwrap_or_default()] {
+        if let Some(text) = sort_key {
+            for part in [&[0], text] {
                 self.buffer.add_value(columns::sort_keys(number, field), part);
             }
         }

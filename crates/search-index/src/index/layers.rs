@@ -62,7 +62,8 @@ impl Layers {
         self.all().flat_map(move |layer| {
             let mut rest = documents.range(layer.documents());
             std::iter::from_fn(move || {
-                let batch = Vec::from_iter(rest.by_ref().take(BATCH));
+                let mut batch = Vec::with_capacity(rest.size_hint().0.min(BATCH));
+                batch.extend(rest.by_ref().take(BATCH));
                 (!batch.is_empty()).then_some((layer, batch))
             })
         })

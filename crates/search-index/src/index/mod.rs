@@ -75,6 +75,9 @@ pub(crate) struct Summary {
     /// Why that key has failed.
     #[prost(string, optional, tag = 5)]
     pub failure: Option<String>,
+    /// The fields whose sort key has differed from their value in some document, in order.
+    #[prost(uint32, repeated, tag = 6)]
+    pub inexact: Vec<u32>,
 }
 
 /// Numbers of documents.

@@ -1,6 +1,7 @@
 //! Groups documents by their columns, without a row for each. The memory then grows only with the groups.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use aryavarth_postings::{Column, Layer};
 use aryavarth_search::aggregate::{Accumulator, Aggregation, Pipeline, Reducer};
@@ -13,6 +14,7 @@ use roaring::RoaringBitmap;
 use super::Reader;
 use crate::columns::{self, ENTRIES, Entry};
 use crate::error::Result;
+use crate::index::Index;
 
 /// A `GROUPBY` at the start of an aggregation, which needs only columns.
 pub(super) struct Grouping<'r> {
@@ -36,12 +38,22 @@ struct Group {
 }
 
 impl<'r> Grouping<'r> {
-    pub fn of(request: &'r Request, aggregation: &'r Aggregation) -> Option<Grouping<'r>> {
+    pub fn of(
+        index: &Index,
+        request: &'r Request,
+        aggregation: &'r Aggregation,
+    ) -> Option<Grouping<'r>> {
         let (keys, reducers) = aggregation.unordered_grouping()?;
         let property = |name: &'r [u8]| {
-            let &(_, Origin::Column(number)) = request.outputs.iter().find(|it| it.0 == name)?
-            else {
-                return None;
+            let number = match &request.outputs.iter().find(|it| it.0 == name)?.1 {
+                Origin::Column(number) => *number,
+                Origin::Stored(selector) => {
+                    let is_it =
+                        |it: &Field| Arc::ptr_eq(&it.selector, selector) && it.is_sorted_by_text();
+                    let number = request.schema.fields.iter().position(is_it);
+                    number.filter(|it| !index.summary().inexact.contains(&(*it as u32)))?
+                }
+                _ => return None,
             };
             let field = &request.schema.fields[number];
             Some(Property { name, field, column: columns::sort_keys(number, field) })

@@ -1,5 +1,6 @@
 //! Checks phrases and `SLOP`: whether a document has its words close enough to each other.
 
+use aryavarth_postings::Positions;
 use aryavarth_search::query::Proximity;
 use roaring::RoaringBitmap;
 
@@ -10,15 +11,6 @@ use crate::error::Result;
 
 /// Documents with about so many words are checked together. That bounds the memory for positions.
 const WORDS_AT_ONCE: usize = 1 << 20;
-
-/// Where some documents have one part of a phrase.
-#[derive(Default)]
-struct Occurrences {
-    /// Sorted for each document.
-    positions: Vec<u32>,
-    /// Where those of each document begin and end.
-    spans: Vec<[u32; 2]>,
-}
 
 impl Reader<'_> {
     /// Those of `documents` that have a word of each part, close enough to the others.
@@ -43,11 +35,21 @@ impl Reader<'_> {
                 has_room
             };
             for documents in batch.chunk_by(has_room) {
-                let found = sequence.iter().map(|part| self.occurrences(part, documents));
+                let found = sequence.iter().map(|part| self.positions(part, documents));
                 let (found, mut lists) = (found.collect::<Result<Vec<_>>>()?, Vec::new());
-                for (place, document) in documents.iter().enumerate() {
+                // The positions at which a phrase can begin, modulo 64. Most documents have none.
+                let mut starts = vec![u64::MAX; documents.len()];
+                for (distance, part) in (0..).zip(&found).filter(|_| proximity == Proximity::PHRASE)
+                {
+                    starts
+                        .iter_mut()
+                        .zip(part.signatures())
+                        .for_each(|(it, own)| *it &= own.rotate_right(distance));
+                }
+                for (place, document) in documents.iter().enumerate().filter(|it| starts[it.0] != 0)
+                {
                     lists.clear();
-                    lists.extend(found.iter().map(|it| it.of(place)));
+                    lists.extend(found.iter().map(|it| it.nth(place)));
                     if proximity.is_met(&lists, self.host)? {
                         close.insert(*document);
                     }
@@ -57,43 +59,18 @@ impl Reader<'_> {
         Ok(close)
     }
 
-    fn occurrences(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Occurrences> {
-        let mut terms = Vec::new();
+    /// Each of `documents` has one of the words.
+    fn positions(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Positions> {
+        let mut found = Positions::default();
         for words in part {
-            terms.extend(self.terms_in(words, documents)?);
+            for (postings, _) in self.terms_in(words, documents)? {
+                let before = found.count();
+                postings.positions(documents, &mut found)?;
+                self.host.spend(1 + (found.count() - before) / ITEMS_OF_UNIT)?;
+            }
         }
-        let mut found = Occurrences { positions: Vec::new(), spans: vec![[0; 2]; documents.len()] };
-        let mut unsorted = Vec::new();
-        for (postings, _) in &terms {
-            postings.positions(documents, |place, positions| match terms.len() {
-                1 => found.add(place, positions),
-                _ => unsorted.extend(positions.iter().map(|position| (place as u32, *position))),
-            })?;
-            self.host.spend(1 + postings.count().min(documents.len()) / ITEMS_OF_UNIT)?;
-        }
-        // The stable sort merges the sorted runs of the terms.
-        unsorted.sort();
-        unsorted.into_iter().for_each(|(place, position)| found.add(place as usize, &[position]));
-        self.host.spend(1 + (documents.len() + found.positions.len()) / ITEMS_OF_UNIT)?;
+        found.unite();
         Ok(found)
-    }
-}
-
-impl Occurrences {
-    #[inline]
-    fn add(&mut self, place: usize, positions: &[u32]) {
-        let [start, end] = &mut self.spans[place];
-        if start == end {
-            *start = self.positions.len() as u32;
-        }
-        self.positions.extend_from_slice(positions);
-        *end = self.positions.len() as u32;
-    }
-
-    #[inline]
-    fn of(&self, place: usize) -> &[u32] {
-        let [start, end] = self.spans[place];
-        &self.positions[start as usize..end as usize]
     }
 }
 

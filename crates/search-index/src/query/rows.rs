@@ -48,6 +48,8 @@ impl Index {
     /// # Errors
     /// Those of `host`, and of the expressions of an aggregation. If a file is corrupt.
     pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
+        // A script can repeat a search that is too short for any other check.
+        host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let mut among = Cow::Borrowed(self.indexed());
         if let Some(keys) = &request.keys {
@@ -202,7 +204,7 @@ impl<'r> Run<'r> {
         let mut pipeline = Pipeline::new(if is_whole { &aggregation.steps } else { &[] }, host);
         if is_whole
             && !has_nearest
-            && let Some(grouping) = Grouping::of(self.request, aggregation)
+            && let Some(grouping) = Grouping::of(self.reader.index, self.request, aggregation)
         {
             grouping.run(self.reader, &self.matches.documents, &mut pipeline)?;
         } else {

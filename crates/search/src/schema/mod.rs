@@ -131,6 +131,10 @@ impl Field {
     pub fn has_stems(&self) -> bool {
         self.is_text() && !self.has(Flag::NoStem)
     }
+
+    pub fn is_sorted_by_text(&self) -> bool {
+        self.has(Flag::Sortable) && !matches!(self.kind, FieldKind::Numeric)
+    }
 }
 
 impl Selector {

@@ -56,10 +56,15 @@ fn replaced_vectors_do_not_double_the_memory() {
     );
     write(client, (0..1700).map(&mut vector_write));
     eventually("the graph is incomplete", || is_linked(client));
-    let before = status(client, "memory");
+    let megabytes = |client: &mut Connection| {
+        let Reply::Array(info) = ask(client, "FT.INFO i") else { panic!("no array") };
+        let pair = info.chunks(2).find(|it| it[0] == Reply::Simple("vector_index_sz_mb".into()));
+        let Some([_, Reply::Bulk(size)]) = pair else { panic!("{info:?}") };
+        str::from_utf8(size).unwrap().parse::<f64>().unwrap()
+    };
+    let before = megabytes(client);
     write(client, (0..1700).map(&mut vector_write));
-    run(client, "FT.INFO i");
-    assert!(status(client, "memory") < before * 11 / 10);
+    assert!(megabytes(client) < before * 1.1);
 }
 
 #[test]
@@ -151,13 +156,24 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     run(client, "FT.CREATE j SCHEMA t TAG");
 }
 
+/// Creates an index of vectors, which stay in memory, and waits until it has flushed its buffer.
+fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {
+    run(
+        client,
+        &format!(
+            "FT.CREATE {name_and_prefixes} SCHEMA t VECTOR FLAT 6 TYPE UINT8 DIM 512 DISTANCE_METRIC L2"
+        ),
+    );
+    eventually("the first index has no files", || status(client, "files") > 0);
+}
+
 #[test]
 fn the_largest_index_makes_room_for_a_small_one() {
     let server = TestServer::new().start();
     let client = &mut server.client();
-    run(client, "FT.CREATE large PREFIX 1 large: SCHEMA t TAG");
-    write(client, (0..1000).map(|key| format!("HSET large:{key} t {key}")));
-    run(client, "FT.INFO large");
+
+    write(client, (0..1000).map(|key| format!("HSET large:{key} t {key:0512}")));
+    create_in_memory(client, "large PREFIX 1 large:");
     let limit = status(client, "memory") + 1000;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
     run(client, "FT.CREATE small PREFIX 1 small: SCHEMA t TAG");
@@ -172,13 +188,12 @@ fn the_largest_index_makes_room_for_a_small_one() {
 fn a_new_index_displaces_no_other() {
     let server = TestServer::new().start();
     let client = &mut server.client();
-    write(client, (0..4000).map(|key| format!("HSET {}:{key} t {key}", u8::from(key < 1000))));
-    run(client, "FT.CREATE old PREFIX 1 1: SCHEMA t TAG");
-    run(client, "FT.INFO old");
+    write(client, (0..4000).map(|key| format!("HSET {}:{key} t {key:0512}", u8::from(key < 1000))));
+    create_in_memory(client, "old PREFIX 1 1:");
     let limit = status(client, "memory") * 11 / 10;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
     // It stays within its share.
-    run(client, "FT.CREATE recent PREFIX 2 0:10 0:11 SCHEMA t TAG");
+    create_in_memory(client, "recent PREFIX 2 0:10 0:11");
     assert_error(&ask(client, "FT.SEARCH recent *"), "OOM");
     run(client, "FT.SEARCH old *");
 }

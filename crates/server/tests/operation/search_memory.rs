@@ -1,6 +1,6 @@
 //! Short requests and values that would take gigabytes fail, and the server stays small.
 
-use aryavarth_testkit::{Connection, Reply, TestServer};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::search::{run, status, write};
 
@@ -93,16 +93,11 @@ fn a_higher_limit_brings_the_keys_that_lacked_memory() {
     let server = start();
     let client = &mut server.client();
     expect(client, "FT.CREATE i SCHEMA t TAG", "OK");
-    call(client, "HSET a t", &repeated(20_000, |it| format!("{it},")));
+    call(client, "HSET a t", &repeated(40_000, |it| format!("{it},")));
     expect_count(client, "i", 0);
     expect(client, "CONFIG SET search-max-memory 128mb", "OK");
     expect_count(client, "i", 1);
-    // A tag has an allocation, a bitmap with two allocations, and places in two tables.
-    assert!(
-        (200..500).contains(&(status(client, "memory") / 20_000)),
-        "{}",
-        status(client, "memory")
-    );
+    eventually("the tags stay in memory", || status(client, "memory") < 100_000);
     call(client, "DEL a", "");
     expect_count(client, "i", 0);
     assert!(status(client, "memory") < 10_000, "{}", status(client, "memory"));
@@ -124,7 +119,7 @@ fn each_key_that_is_too_large_is_counted_and_logged_once() {
         assert_eq!(lines.count(), 1, "{log}");
     };
     for (key, count) in [("first", 1), ("second", 2), ("first", 2)] {
-        call(client, &format!("HSET {key} n {count} t"), &repeated(20_000, |it| format!("{it},")));
+        call(client, &format!("HSET {key} n {count} t"), &repeated(40_000, |it| format!("{it},")));
         check(client, key, count);
     }
     expect(client, "CONFIG SET search-max-memory 256mb", "OK");

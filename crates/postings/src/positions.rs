@@ -1,0 +1,134 @@
+//! Where some documents have a term, or one of several terms.
+
+use tantivy::positions::PositionReader;
+
+/// So many positions of a document are handled without a branch. Few documents have more.
+const WINDOW: usize = 4;
+/// The positions of a block are decoded together if it has at most so many for each wanted document.
+const DECODED_TOGETHER: usize = 64;
+
+#[derive(Default)]
+pub struct Positions {
+    /// Sorted for each document.
+    all: Vec<u32>,
+    documents: Vec<Span>,
+    /// Buffers for one block: where the positions of each document begin, and the sums of their gaps.
+    starts: Vec<u32>,
+    sums: Vec<u32>,
+}
+
+#[derive(Clone, Copy)]
+struct Span {
+    /// That of the document in its batch.
+    place: u32,
+    start: u32,
+    count: u32,
+}
+
+impl Positions {
+    /// Number of positions in all documents.
+    pub fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Joins the lists that several terms have added for the same document.
+    pub fn unite(&mut self) {
+        if self.documents.is_sorted_by(|one, next| one.place < next.place) {
+            return;
+        }
+        let Positions { all, mut documents, .. } = std::mem::take(self);
+        // The stable sort merges the sorted runs of the terms.
+        documents.sort_by_key(|span| span.place);
+        let mut united = Vec::new();
+        for spans in documents.chunk_by(|one, next| one.place == next.place) {
+            united.clear();
+            spans
+                .iter()
+                .for_each(|it| united.extend(&all[it.start as usize..][..it.count as usize]));
+            united.sort();
+            self.add(spans[0].place, &united);
+        }
+    }
+
+    /// Those of the nth document that has any.
+    #[inline]
+    pub fn nth(&self, number: usize) -> &[u32] {
+        self.documents
+            .get(number)
+            .map_or(&[], |it| &self.all[it.start as usize..][..it.count as usize])
+    }
+
+    /// For each document, a word that has at least the bit `position % 64` of each of its positions.
+    #[inline]
+    pub fn signatures(&self) -> impl Iterator<Item = u64> {
+        self.documents.iter().map(|span| {
+            let (positions, count) = (&self.all[span.start as usize..], span.count as usize);
+            let bit = |(at, position): (usize, &u32)| u64::from(at < count) << (position % 64);
+            match positions.first_chunk::<WINDOW>().filter(|_| count <= WINDOW) {
+                Some(window) => window.iter().enumerate().map(bit).fold(0, |all, bit| all | bit),
+                None => {
+                    positions[..count].iter().enumerate().map(bit).fold(0, |all, bit| all | bit)
+                }
+            }
+        })
+    }
+
+    pub(crate) fn add(&mut self, place: u32, positions: &[u32]) {
+        self.documents.push(Span {
+            place,
+            start: self.all.len() as u32,
+            count: positions.len() as u32,
+        });
+        self.all.extend(positions);
+    }
+
+    /// Adds the `wanted` documents of a block, by their places in it and in their batch. `counts` are the
+    /// frequencies of all its documents, and `offset` is the sum of all earlier ones.
+    pub(crate) fn add_block(
+        &mut self,
+        reader: &mut PositionReader,
+        offset: u64,
+        counts: &[u32],
+        wanted: &[(u32, u32)],
+    ) {
+        self.starts.clear();
+        self.starts.push(0);
+        self.starts.extend(counts);
+        accumulate(&mut self.starts);
+        let total = self.starts[counts.len()] as usize;
+        let mut decode = |sums: &mut Vec<u32>, start: u32, count: usize| {
+            sums.resize(1 + count + WINDOW, 0);
+            reader.read(offset + u64::from(start), &mut sums[1..=count]);
+            accumulate(&mut sums[..=count]);
+        };
+        let is_together = total <= DECODED_TOGETHER * wanted.len();
+        if is_together {
+            decode(&mut self.sums, 0, total);
+        }
+        for &(at, place) in wanted {
+            let (mut first, count) = (self.starts[at as usize], counts[at as usize] as usize);
+            if !is_together {
+                decode(&mut self.sums, std::mem::take(&mut first), count);
+            }
+            let (before, sums) = (self.sums[first as usize], &self.sums[first as usize + 1..]);
+            let start = self.all.len();
+            match sums.first_chunk::<WINDOW>().filter(|_| count <= WINDOW) {
+                Some(window) => {
+                    self.all.extend_from_slice(&window.map(|sum| sum.wrapping_sub(before)))
+                }
+                None => self.all.extend(sums[..count].iter().map(|sum| sum.wrapping_sub(before))),
+            }
+            self.all.truncate(start + count);
+            self.documents.push(Span { place, start: start as u32, count: count as u32 });
+        }
+    }
+}
+
+/// Adds all earlier numbers to each.
+fn accumulate(numbers: &mut [u32]) {
+    let mut sum = 0_u32;
+    for number in numbers {
+        sum = sum.wrapping_add(*number);
+        *number = sum;
+    }
+}
