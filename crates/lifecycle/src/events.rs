@@ -69,10 +69,10 @@ pub static EVENTS: &[Event] = &[
     event("corrupt-index-files", FILED, index_files::corrupt),
     event("put-back-index-files", FILED, index_files::put_back),
     event("fill-index-disk", FILED, index_files::fill_disk),
-    // Backups and RDB files would have the lost writes, too.
+    // Backups would have the lost writes, too.
     event(
         "lose-log-below-index",
-        &["search-buffer=tiny", "topology=single", "backup-to=no", "files=none"],
+        &["search-buffer=tiny", "topology=single", "backup-to=no"],
         index_files::outlast_log,
     ),
     event(

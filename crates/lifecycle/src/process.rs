@@ -142,7 +142,7 @@ impl Server {
 /// Drops all files below `dir` from the page cache. Skips those that a server removes meanwhile.
 fn drop_pages(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else { return };
-    for path in entries.flatten().map(|entry| entry.path()) {
+    for path in entries.flatten().map(|entry| entry.path()).filter(|path| !path.is_symlink()) {
         if path.is_dir() {
             drop_pages(&path);
         } else if path.is_file()

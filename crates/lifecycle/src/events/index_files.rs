@@ -39,7 +39,7 @@ fn await_files(world: &World<'_>) -> Result {
 }
 
 fn copy(from: &Path, to: &Path) -> Result {
-    process::run(Path::new("cp"), &["-rT", &from.to_string_lossy(), &to.to_string_lossy()])
+    process::run(Path::new("cp"), &["-aT", &from.to_string_lossy(), &to.to_string_lossy()])
         .map(drop)
 }
 
@@ -92,16 +92,15 @@ pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
 pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     let (kept, dir) = (PathBuf::from(world.path("log")), world.site.nodes[0].dir.clone());
-    copy(&dir.join("segments"), &kept)?;
+    copy(&dir, &kept)?;
     world.site.start()?;
     let endpoint = world.site.endpoint();
     let lost = documents("lost").iter().map(|line| words(line)).chain([words(SEARCH)]).collect();
     endpoint.connect()?.require(&endpoint.renamed(lost))?;
     world.site.stop()?;
     let files = PathBuf::from(world.path("index-files"));
-    copy(&dir, &files)?;
-    fs::remove_dir_all(dir.join("segments"))?;
-    fs::rename(kept, dir.join("segments"))?;
+    fs::rename(&dir, &files)?;
+    fs::rename(kept, &dir)?;
     world.site.start()?;
     world.write(lines)?;
     world.site.stop()?;

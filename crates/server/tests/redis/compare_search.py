@@ -139,6 +139,8 @@ def cases(servers, seed):
     def run(request):
         return Case(definition, request, *(answer(server, request) for server in servers))
 
+    # With a tiny buffer, our documents are in files.
+    ask(servers[0], ["CONFIG", "SET", "search-buffer-size", "16kb" if seed % 2 else "8mb"])
     for words in [["HELLO", generator.protocol], ["FLUSHALL"], definition, *(generator.write() for _ in range(2 * KEYS))]:
         change(words)
     for _ in range(ROUNDS):
