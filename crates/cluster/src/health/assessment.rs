@@ -18,7 +18,7 @@ use aryavarth_topology::{
 };
 
 use crate::clock::shared_clock::Offset;
-use crate::messages::{Difference, Heartbeat, LeaderReport};
+use crate::messages::{Difference, Heartbeat, LeaderReport, SearchState};
 use crate::status::{
     Condition, Copies, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
 };
@@ -152,6 +152,7 @@ impl Evidence<'_> {
         problems.extend(self.differing_replicas());
         problems.extend(self.clock_problems());
         problems.extend(self.slow_disks());
+        problems.extend(self.search_problems());
         problems.extend(self.want_of_nodes(&copies));
         problems.extend(risks(&copies));
         if problems.is_empty() {
@@ -470,6 +471,24 @@ impl Evidence<'_> {
             let what = format!("{}: disk slow, a sync takes {took} ms", self.name(*node));
             let action = "check its disk; shards move to it only if their leaders are as slow";
             Problem { what, action: Some(action.to_owned()) }
+        })
+    }
+
+    /// Nodes that could not take over the searches of another. A rolling restart must not go on meanwhile.
+    fn search_problems(&self) -> impl Iterator<Item = Problem> {
+        let reachable = || self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
+        // After `FT.CREATE`, all nodes are building.
+        let has_ready = reachable().any(|(_, heartbeat)| heartbeat.search.is_ready());
+        reachable().filter(move |_| has_ready).filter_map(|(node, heartbeat)| {
+            let (state, action) = match heartbeat.search {
+                SearchState::Ready => return None,
+                SearchState::Building => {
+                    ("building", "wait; its /readyz or `INFO search` shows the progress")
+                }
+                SearchState::Unavailable => ("unavailable", "see its `INFO search` and its log"),
+            };
+            let what = format!("{}: search indexes {state}", self.name(*node));
+            Some(Problem { what, action: Some(action.to_owned()) })
         })
     }
 

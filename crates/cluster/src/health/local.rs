@@ -16,7 +16,7 @@ use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
 use crate::health::packet_loss::LargePackets;
 use crate::lifetime::Lifetime;
-use crate::messages::{Health, SearchState};
+use crate::messages::Health;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -69,7 +69,7 @@ impl LocalHealth {
     }
 
     pub(crate) fn note_elected(&self, shard: ShardId) {
-        if shard != META_GROUP && self.context.host.search_state() == SearchState::Building {
+        if shard != META_GROUP && !self.context.host.search_state().is_ready() {
             self.elected_while_building.lock().insert(shard);
         }
     }
@@ -78,7 +78,7 @@ impl LocalHealth {
     /// build stay: all nodes build a new index, and the first to finish must not get all shards.
     pub(crate) fn elected_while_building(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
-        if !shards.is_empty() && self.context.host.search_state() != SearchState::Building {
+        if !shards.is_empty() && self.context.host.search_state().is_ready() {
             shards.clear();
         }
         shards.clone()

@@ -54,8 +54,8 @@ pub(crate) enum Unfit {
     DiskSlow,
     #[error("it did not take over in time before")]
     Avoided,
-    #[error("its search indexes are being built")]
-    BuildingIndexes,
+    #[error("its search indexes are not ready")]
+    IndexesNotReady,
 }
 
 impl Unfit {
@@ -137,7 +137,7 @@ pub(crate) fn unfit_by_report(
     let state = |node: &NodeId| search_state(ShardId(led.shard), &health(*node));
     if fit.iter().any(|node| state(node).is_ready()) {
         // The leader itself decides whether its indexes are a reason to hand over.
-        unfit.extend(fit.iter().filter(|it| **it != leader && state(it) == SearchState::Building));
+        unfit.extend(fit.iter().filter(|it| **it != leader && !state(it).is_ready()));
     }
     unfit
 }
@@ -203,14 +203,14 @@ impl Fitness {
 
     /// Whether to obey an order to transfer to `node`. This node could also go on leading.
     pub(crate) async fn check_order(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
-        if self.check(group, node).await? != SearchState::Building {
+        if self.check(group, node).await?.is_ready() {
             return Ok(());
         }
         let own = self.health.report();
         let candidate = Candidate::leader(group.shard(), &own, self.knowledge.timing());
         let can_stay = own.search.is_ready() && fit_to_lead(candidate).is_ok();
         if can_stay || self.ready_successor(group).await.is_some() {
-            return Err(Unfit::BuildingIndexes);
+            return Err(Unfit::IndexesNotReady);
         }
         Ok(())
     }

@@ -202,8 +202,8 @@ pub enum SearchState {
     Ready,
     /// A search would wait for an index.
     Building,
-    /// Indexes are defined, but the node builds none.
-    Disabled,
+    /// A search would fail: indexing is off, or an index lacks memory or has failed.
+    Unavailable,
 }
 
 impl SearchState {

@@ -17,13 +17,14 @@ pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
     catalog.indexes.values().map(|it| (it.name.clone(), status(it).unwrap_or_default())).collect()
 }
 
-/// Whether searches would wait if this node led. Failed indexes do not count, as waiting would not help.
+/// Whether searches would wait or fail if this node led.
 pub(crate) fn of_node(server: &Server) -> SearchState {
     let is_loading = matches!(server.loaded_catalog(), Ok(None));
     let indexes = of_indexes(server);
     let is_behind = |status: &Status| status.is_building() || status.pending > MAX_PENDING;
-    if !indexes.is_empty() && server.config.current().search_indexing == Switch::No {
-        SearchState::Disabled
+    let is_off = server.config.current().search_indexing == Switch::No;
+    if indexes.iter().any(|(_, status)| is_off || status.is_too_large || status.has_failed) {
+        SearchState::Unavailable
     } else if is_loading || indexes.iter().any(|(_, status)| is_behind(status)) {
         SearchState::Building
     } else {

@@ -82,6 +82,9 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     expect(&mut reader, &[("READONLY", "OK"), (&search, &all)]);
     let complete = ask(&mut reader, "INFO search").matches("percent=100").count();
     assert_eq!(complete, indexes, "the connection is passed on to the leader");
+    cluster.await_status(leader, "the status hides the build", |status| {
+        status.to_string().contains("search indexes building")
+    });
     let mut sentinel = Connection::open(&format!("{host}:{}", ports[leader])).unwrap();
     expect(&mut sentinel, &[("SENTINEL FAILOVER mymaster", "OK")]);
     await_leader(&cluster, ready);
