@@ -31,6 +31,7 @@ pub fn keep_current(
     if is_indexing(data) {
         indexer.resume();
     } else {
+        tracing::warn!("search indexing is off");
         indexer.discard_files();
     }
     while !data.shutdown().is_requested() {

@@ -168,7 +168,10 @@ impl Running<'_> {
             let name = live.name.escape_ascii();
             let found =
                 contain(format_args!("search in {name}"), || search(reading.index(), &host));
-            if reading.index().corruption().is_none() {
+            // Corrupt bytes may have caused a panic.
+            if reading.index().corruption().is_none()
+                && (found.is_ok() || reading.index().verify().is_ok())
+            {
                 // A refusal may have looked like a missing value.
                 let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
                 return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));

@@ -58,6 +58,7 @@ impl LiveIndex {
         if percent == 100 {
             state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
             state.phase = Phase::Following;
+            tracing::info!(index = %self.name.escape_ascii(), documents = state.index.documents(), "search index ready");
             // Unless writes follow, it is flushed and merged at once.
             state.activity = Default::default();
             self.storage.note_change();

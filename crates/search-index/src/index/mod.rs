@@ -139,6 +139,11 @@ impl Index {
         self.segments().iter().find_map(|segment| segment.corruption())
     }
 
+    /// Reads all files, to find bytes that have changed since their first check.
+    pub fn verify(&self) -> Result<()> {
+        Ok(self.segments().iter().try_for_each(|segment| segment.verify(0..usize::MAX))?)
+    }
+
     /// The current document of a key.
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<u32>> {
         let term = Space::KEYS.term(key);
@@ -196,6 +201,8 @@ impl Index {
 
     /// The keys of the documents that searches can find.
     pub fn keys(&self, part: Part<'_>, memory: &dyn Memory) -> Result<Vec<Vec<u8>>> {
+        // The caller may delete them.
+        self.verify()?;
         let copy = |document| {
             let key = self.key(document)?;
             memory.reserve(key.len())?;

@@ -98,6 +98,30 @@ fn a_file_that_changes_below_the_server_is_rebuilt() {
 }
 
 #[test]
+fn a_corrupt_name_deletes_no_other_key() {
+    let server = TestServer::new().set("search-buffer-size", "1kb").start();
+    let client = &mut server.client();
+    for line in [
+        "SET other:1 x",
+        "HSET filed:1 t x",
+        "FT.CREATE i PREFIX 1 filed: SCHEMA t TAG",
+        "FT.SEARCH i *",
+    ] {
+        run(client, line);
+    }
+    let path = files(&server).into_iter().find(|it| it.extension().unwrap() == "columns").unwrap();
+    let offset = fs::read(&path).unwrap().windows(5).position(|it| it == b"filed").unwrap();
+    fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(b"other", offset as u64)
+        .unwrap();
+    run(client, "FT.DROPINDEX i DD");
+    assert_eq!(ask(client, "KEYS *"), Reply::Array(vec![Reply::Bulk("other:1".into())]));
+}
+
+#[test]
 fn a_server_that_keeps_nothing_writes_no_files_until_it_keeps_data() {
     let server = filled(TestServer::new().set("save", "").set("appendonly", "no"));
     let client = &mut server.client();
