@@ -16,8 +16,11 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     let run = fastrand::u64(..);
     let field = |node: usize| format!("field-{run}-of-{node}");
     let mut writes = vec!["HSET flipped @pairs:0:100:100".to_owned()];
-    writes
-        .extend((0..world.site.nodes.len()).map(|node| format!("HSET flipped {} x", field(node))));
+    // A shorter field would share a block, which the next one replaces.
+    let value = "x".repeat(300);
+    writes.extend(
+        (0..world.site.nodes.len()).map(|node| format!("HSET flipped {} {value}", field(node))),
+    );
     world.write(&writes)?;
     let repairs = |node: &Server| node.log().matches("corrupt record repaired").count();
     let earlier: Vec<usize> = world.site.nodes.iter().map(repairs).collect();
