@@ -17,7 +17,8 @@ use crate::all_types::{self, ask};
 
 const USER: &str = "reader on >secret ~* +@read";
 
-/// What `all_types::fill` lacks. `KEY` stands for the prefix, and `MANY` for 2000 words.
+/// What `all_types::fill` lacks. `KEY` stands for the prefix, `MANY` for 2000 words, and `ARRAY` for
+/// these words as JSON.
 const WRITES: &[&str] = &[
     "SETRANGE KEY:long 200000 end",
     "SETRANGE KEY:long 70000 middle",
@@ -28,11 +29,22 @@ const WRITES: &[&str] = &[
     "GEOADD KEY:places 72.88 19.08 Mumbai",
     "BF.MADD KEY:small:filter a b",
     "BF.INSERT KEY:large:filter CAPACITY 20000 ITEMS MANY",
+    "HSET KEY:book:1 title running year 1999 topic sport vector abcd",
+    "HSET KEY:book:2 title runs year 2020 topic history vector wxyz",
+    r#"JSON.SET KEY:json:small $ {"city":"Pune","numbers":[1,2.5,null]}"#,
+    r#"JSON.SET KEY:json:large $ {"city":"Agra","words":ARRAY}"#,
+    "JSON.ARRINSERT KEY:json:large $.words 1000 true",
+    "FT.CREATE KEY:books PREFIX 1 KEY:book: SCHEMA title TEXT year NUMERIC SORTABLE topic TAG \
+     vector VECTOR HNSW 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2",
+    "FT.ALIASADD KEY:shelf KEY:books",
+    "FT.CREATE KEY:cities ON JSON PREFIX 1 KEY:json: SCHEMA $.city AS city TAG",
+    "FT.ALTER KEY:cities SCHEMA ADD $.numbers[0] AS first NUMERIC",
     "RPUSH KEY:dropped MANY",
     "DEL KEY:dropped",
     "EVAL redis.call('SELECT',3);return(redis.call('RPUSH','KEY:elsewhere',unpack(ARGV))) 0 MANY",
 ];
 
+/// Spaces separate the arguments, so a query has tabs.
 const READS: &[&str] = &[
     "GET KEY:document:0",
     "GET KEY:document:300",
@@ -46,6 +58,13 @@ const READS: &[&str] = &[
     "GEOHASH KEY:places Mumbai",
     "BF.MEXISTS KEY:small:filter a b c",
     "BF.MEXISTS KEY:large:filter word-0 word-1999 word-2000",
+    "JSON.GET KEY:json:small",
+    "JSON.GET KEY:json:large",
+    "FT.SEARCH KEY:shelf run SORTBY year NOCONTENT",
+    "FT.SEARCH KEY:books @topic:{history} NOCONTENT",
+    "FT.SEARCH KEY:books *=>[KNN\t1\t@vector\t$near] PARAMS 2 near abce NOCONTENT DIALECT 2",
+    "FT.SEARCH KEY:cities @city:{Agra} NOCONTENT",
+    "FT.SEARCH KEY:cities @first==1 NOCONTENT DIALECT 2",
     "EXISTS KEY:dropped",
     "EVAL redis.call('SELECT',3);return(redis.call('LRANGE','KEY:elsewhere',0,-1)) 0",
     "FCALL_RO KEY_function 0",
@@ -61,7 +80,8 @@ fn fill(site: &TestCluster, shape: Shape, prefix: &str) {
     all_types::fill(&mut client, prefix);
     let many: Vec<String> = (0..2000).map(|number| format!("word-{number}")).collect();
     for write in WRITES.iter().filter(|write| shape.accepts(write)) {
-        ask(&mut client, &write.replace("KEY", prefix).replace("MANY", &many.join(" ")));
+        let write = write.replace("KEY", prefix).replace("MANY", &many.join(" "));
+        ask(&mut client, &write.replace("ARRAY", &serde_json::json!(many).to_string()));
     }
     let library = format!(
         "#!lua name={prefix}\nredis.register_function{{function_name='{prefix}_function', \
