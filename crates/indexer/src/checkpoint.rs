@@ -7,8 +7,8 @@
 //!
 //! # Invariants
 //! - A checkpoint has all changes before its bookmark, and none that the store can lose.
-//! - The file is in the folder of the log, and no backup has it. So it never outlasts its history. The
-//!   bookmark also recognizes a log that was put back beside it.
+//! - The file is in the folder of the log, and no backup has it. The bookmark recognizes a log that was
+//!   put back beside it, with one exception: see `docs/decisions/search.md`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

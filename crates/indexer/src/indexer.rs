@@ -97,7 +97,7 @@ impl Indexer {
         let (mut checkpoints, version) = (self.checkpoints.lock(), self.storage.version());
         if checkpoints.has_clock_gone_back() {
             tracing::warn!("clock behind the saved search indexes; rebuilding them");
-            self.all().iter().for_each(|(_, index)| index.rebuild());
+            self.rebuild_all();
         }
         let mut outcome = Ok(());
         if checkpoints.is_due(version) {
@@ -129,6 +129,10 @@ impl Indexer {
     pub fn resume_saving(&self) {
         self.storage.resume();
         // They lack what only a restart needs.
+        self.rebuild_all();
+    }
+
+    fn rebuild_all(&self) {
         self.all().iter().for_each(|(_, index)| index.rebuild());
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
 use aryavarth_search_index::Index;
 use parking_lot::Mutex;
 
@@ -14,8 +13,11 @@ use crate::key_memory::KeyMemory;
 
 /// Number of unread keys above which an index slows the writers of its keys.
 const MAX_BACKLOG: usize = 4096;
-/// Backpressure ends after this time unless it is renewed. So a stalled index slows no writer.
-const BACKPRESSURE_SPAN: Duration = Duration::from_millis(50);
+/// It also slows them if it needs longer than this for its unread keys.
+const MAX_LAG: Duration = Duration::from_millis(500);
+/// Unless it is renewed, backpressure ends after a time between these. So a stalled index slows no writer.
+const SHORTEST_SPAN: Duration = Duration::from_millis(50);
+const LONGEST_SPAN: Duration = Duration::from_secs(1);
 
 /// The sums of all indexes.
 #[derive(Default)]
@@ -40,6 +42,8 @@ pub(crate) struct Usage {
     files: AtomicUsize,
     /// In milliseconds of the monotonic clock.
     slows_until: AtomicU64,
+    /// The moving mean of the time for one key.
+    nanos_per_key: AtomicU64,
 }
 
 impl Usage {
@@ -51,6 +55,7 @@ impl Usage {
             buffer: 0.into(),
             files: 0.into(),
             slows_until: 0.into(),
+            nanos_per_key: 0.into(),
         }
     }
 
@@ -98,10 +103,25 @@ impl Usage {
         Arc::clone(&self.totals.pending_bytes)
     }
 
+    /// Notes how long the indexing of a key has taken.
+    pub fn note_key(&self, time: Duration) {
+        let mean = self.nanos_per_key.load(Relaxed);
+        // One stall, or one huge value, says little about the next keys.
+        let nanos = (time.as_nanos() as u64).min(8 * mean + 1_000_000);
+        self.nanos_per_key.store((15 * mean + nanos) / 16, Relaxed);
+    }
+
+    /// The time that so many keys take, if they are like the last ones.
+    pub fn time_for(&self, keys: usize) -> Duration {
+        Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(keys as u64))
+    }
+
     /// Called while the index is catching up, with the number of keys that it has yet to read.
-    pub fn note_backlog(&self, keys: usize) {
-        if keys > MAX_BACKLOG {
-            let until = clock::monotonic() + BACKPRESSURE_SPAN;
+    pub fn note_backlog(&self, keys: usize, now: Duration) {
+        let excess = self.time_for(keys).saturating_sub(MAX_LAG);
+        if keys > MAX_BACKLOG || !excess.is_zero() {
+            // Nothing renews it during a flush, or a large value.
+            let until = now + excess.clamp(SHORTEST_SPAN, LONGEST_SPAN);
             self.slows_until.store(until.as_millis() as u64, Relaxed);
             self.totals.may_slow_writers.store(true, Relaxed);
         }
@@ -117,5 +137,32 @@ impl Drop for Usage {
     fn drop(&mut self) {
         self.count(None);
         self.totals.indexes.fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How long writers wait for a backlog, after keys that have taken these microseconds.
+    fn delay(times: &[u64], backlog: usize) -> Duration {
+        let usage = Usage::new(&Arc::default());
+        times.iter().for_each(|time| usage.note_key(Duration::from_micros(*time)));
+        usage.note_backlog(backlog, Duration::ZERO);
+        usage.slows_until()
+    }
+
+    #[test]
+    fn writers_wait_for_many_keys_or_for_slow_ones() {
+        assert_eq!(delay(&[20; 100], MAX_BACKLOG), Duration::ZERO);
+        assert_eq!(delay(&[20; 100], MAX_BACKLOG + 1), SHORTEST_SPAN);
+        assert_eq!(delay(&[10_000; 100], 45), Duration::ZERO);
+        assert_eq!(delay(&[10_000; 100], 53), SHORTEST_SPAN);
+        assert_eq!(delay(&[10_000; 100], 1000), LONGEST_SPAN);
+    }
+
+    #[test]
+    fn one_stall_slows_no_writer() {
+        assert_eq!(delay(&[20, 20, 60_000_000], 1000), Duration::ZERO);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_cluster::clock;
 use aryavarth_containment::contain;
 use aryavarth_search::Wanted;
 use aryavarth_search_index::{Index, Outcome, SavedGraphs};
@@ -137,8 +138,9 @@ impl LiveIndex {
             keys.extend(expired.into_iter().map(Key::from));
             while let Some(key) = keys.first() {
                 supervisor.check()?;
+                let start = clock::monotonic();
                 if matches!(state.phase, Phase::Following) {
-                    self.usage.note_backlog(keys.len().max(self.inbox.lock().len()));
+                    self.usage.note_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
                 // Otherwise vectors that are replaced faster than the graph is repaired would double its memory.
                 if state.recovery.builds_graphs()
@@ -150,6 +152,7 @@ impl LiveIndex {
                 }
                 self.read_key(state, &moment, (key, &names), supervisor.memory_limit())?;
                 self.limit_memory(state, supervisor)?;
+                self.usage.note_key(clock::monotonic() - start);
                 keys.pop_first();
             }
             if is_last {

@@ -105,6 +105,8 @@ pub struct Status {
     /// Of the scan of all keys.
     pub percent: usize,
     pub pending: usize,
+    /// An estimate of the time that the pending keys will take.
+    pub lag: Duration,
     /// Whether it is empty, and not being built, for lack of memory.
     pub is_too_large: bool,
     /// Whether it is empty, and not being built, after several panics.
@@ -157,11 +159,13 @@ impl LiveIndex {
         let (memory, percent) = (self.usage.memory(), self.percent.load(Ordering::Relaxed));
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         let has_failed = self.has_failed.load(Ordering::Relaxed);
+        let pending = self.inbox.lock().len();
         Status {
             memory,
             files: self.usage.files(),
             percent,
-            pending: self.inbox.lock().len(),
+            pending,
+            lag: self.usage.time_for(pending),
             is_too_large,
             has_failed,
         }

@@ -1,5 +1,7 @@
 //! The states of the defined indexes on this node, for `INFO`, metrics, readiness and the choice of leaders.
 
+use std::time::Duration;
+
 use aryavarth_cluster::SearchState;
 use aryavarth_indexer::Status;
 use aryavarth_settings::Switch;
@@ -9,6 +11,8 @@ use crate::server::Server;
 /// An index with more unread keys counts as being built, as after a Raft snapshot. Backpressure keeps
 /// the backlog of ordinary writes far below this.
 const MAX_PENDING: usize = 20_000;
+/// The same for the time that these keys will take.
+const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// The name and the status of each index.
 pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
@@ -21,7 +25,9 @@ pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
 pub(crate) fn of_node(server: &Server) -> SearchState {
     let is_loading = matches!(server.loaded_catalog(), Ok(None));
     let indexes = of_indexes(server);
-    let is_behind = |status: &Status| status.is_building() || status.pending > MAX_PENDING;
+    let is_behind = |status: &Status| {
+        status.is_building() || status.pending > MAX_PENDING || status.lag > MAX_LAG
+    };
     let is_off = server.config.current().search_indexing == Switch::No;
     if indexes.iter().any(|(_, status)| is_off || status.is_too_large || status.has_failed) {
         SearchState::Unavailable

@@ -84,18 +84,33 @@ fn a_restart_uses_the_saved_graph() {
     assert!(is_linked(&mut server.client()));
 }
 
-#[test]
-#[ignore = "long; `.ci/run full` runs it"]
-fn writers_wait_for_an_index_that_is_behind() {
+/// The longest backlog of an index while a client writes documents of so many words, as fast as it may.
+fn longest_backlog(documents: usize, words: usize) -> usize {
     let server = TestServer::new().set("durability", "os").start();
     let client = &mut server.client();
     run(client, "FT.CREATE i SCHEMA t TEXT");
     run(client, "FT.INFO i");
-    let text: Vec<String> = (0..200).map(|word| format!("w{word}")).collect();
-    for first in (0..16_000).step_by(100) {
-        write(client, (first..first + 100).map(|key| format!("HSET {key} t {}", text.join(","))));
-        assert!(status(client, "pending") < 8000);
-    }
+    let text = Vec::from_iter((0..words).map(|word| format!("w{word}"))).join(",");
+    let pipeline = 20_000 / words;
+    let backlogs = (0..documents).step_by(pipeline).map(|first| {
+        write(client, (first..first + pipeline).map(|key| format!("HSET {key} t {text}")));
+        status(client, "pending")
+    });
+    backlogs.max().unwrap()
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn writers_wait_for_an_index_that_is_behind() {
+    let backlog = longest_backlog(16_000, 200);
+    assert!(backlog < 8000, "{backlog}");
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn writers_of_large_documents_wait_sooner() {
+    let backlog = longest_backlog(3000, 10_000);
+    assert!(backlog < 1500, "{backlog}");
 }
 
 #[test]

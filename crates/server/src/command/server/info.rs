@@ -146,7 +146,7 @@ fn search(page: &mut Page, server: &Server) {
     page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
     for (number, (name, status)) in indexes.into_iter().enumerate() {
-        let Status { memory, files, percent, pending, is_too_large, has_failed } = status;
+        let Status { memory, files, percent, pending, is_too_large, has_failed, .. } = status;
         let name = name.escape_ascii().to_string().replace([',', '='], "_");
         let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
         let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
