@@ -30,20 +30,6 @@ PLOTTED = {
     "cluster": "Three nodes beside etcd: all sync on a majority",
     "embedded": "The library: only the rows “synced” sync",
 }
-# The front page: the durability, the part, the row, and the label if it is not that of the row.
-DEFAULT, SYNCED, EVERYSEC = "defaults: only Aryavarth syncs", "all sync each write", "`everysec`†"
-FRONT = [
-    (DEFAULT, "defaults", "get-50", None),
-    (DEFAULT, "defaults", "set-50", None),
-    (DEFAULT, "defaults", "set-1", None),
-    (SYNCED, "synced", "set-50", None),
-    (SYNCED, "synced", "set-pipelined", None),
-    (EVERYSEC, "types", "hset", "`HSET`, 50 clients, pipelines of 16"),
-    (EVERYSEC, "types", "zadd", "`ZADD`, 50 clients, pipelines of 16"),
-    (EVERYSEC, "memory", "heap", None),
-    (EVERYSEC, "memory", "cached", None),
-    (EVERYSEC, "memory", "killed", "start after `kill -9`"),
-]
 
 
 def grid(header, rows, left):
@@ -112,47 +98,6 @@ def swap(part):
     return paragraph(f"**With its default, Aryavarth does {times('Aryavarth')}.** With `everysec`, it does {times('Aryavarth, everysec')}.")
 
 
-def front(results):
-    """The block of README.md."""
-    if not all(name in results for _, name, _, _ in FRONT):
-        return None
-    columns = [it["name"] for it in results["synced"]["contestants"]]
-    rows = []
-    for durability, name, key, label in FRONT:
-        part, row = results[name], results[name]["rows"][key]
-        cells = [amount(row, column) for column in columns]
-        rows.append([label or row["label"], durability, *cells, ratio_cell(ratio(part, row, columns[0]))])
-
-    def times(name, key, contestant):
-        return factor(ratio(results[name], results[name]["rows"][key], contestant).value)
-
-    relaxed, replicated = "Aryavarth, everysec", "Aryavarth, replicated"
-    runs = [results[name]["run"] for name in PLOTTED if name in results]
-    commits, dates, counts = (", ".join(sorted({str(run[key]) for run in runs})) for key in ("commit", "date", "runs"))
-    notes = (
-        "The ratio is to the best peer of the row. **Bold** marks a row in which a peer is better; with ≈, the runs overlap. † Kvrocks does not sync. "
-        f"No server has a memory limit. The last three rows have {results['memory']['setup']} "
-        f"Medians of {counts} runs on {runs[0]['machine']['cores']} cores; commit `{commits}`, {dates}."
-    )
-    facts = [
-        f"If Aryavarth has `appendfsync everysec`, the ratios of the second and third row become {times('defaults', 'set-50', relaxed)} "
-        f"and {times('defaults', 'set-1', relaxed)}. A power cut then loses about a second of writes.",
-    ]
-    if "cluster" in results:
-        facts.append(
-            f"Three replicated nodes do {times('cluster', 'puts-64', replicated)} times the synced writes of etcd 3.4 and "
-            f"{times('cluster', 'gets-64', replicated)} times its reads, with 64 connections."
-        )
-    if "embedded" in results:
-        facts.append(
-            f"Beside the best of RocksDB, LMDB, redb, fjall and SurrealKV, the library has the ratio {times('embedded', 'get-1', 'Aryavarth')} "
-            f"for gets, {times('embedded', 'synced-32', 'Aryavarth')} for synced sets of 32 threads, and "
-            f"{times('embedded', 'busy-scan', 'Aryavarth, ordered')} for scans beside a writer."
-        )
-    bullets = "\n".join("- " + paragraph(fact).replace("\n", "\n  ") for fact in facts)
-    return "\n\n".join([grid(["", "durability", *columns, "ratio"], rows, 2), paragraph(notes), bullets])
-
-
 def opening(part):
     """The first block of README.md."""
     columns, rows, run = [it["name"] for it in part["contestants"]], part["rows"], part["run"]
@@ -163,7 +108,7 @@ def opening(part):
         f"The ratio is to the better peer; **bold** if we lose, and with ≈ if the runs overlap. If {peer} syncs each write, it loses "
         f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} if its leader is killed. "
         f"{part['setup']} Medians of {run['runs']} runs in turns on {run['machine']['cores']} cores; commit `{run['commit']}`, {run['date']}. "
-        f"[Methods]({PAGE}#gains-and-losses)."
+        f"[Methods, and more figures]({PAGE}#gains-and-losses), also beside Kvrocks, etcd and embedded stores."
     )
     return "\n\n".join([f"![Rows of the table below, as bars]({PICTURE})", grid(["", *columns, "ratio"], cells, 1), paragraph(notes)])
 
@@ -184,10 +129,6 @@ def files(root, results):
         yield root / PLOT, chart.draw(groups)
         page = replaced(PAGE, page, "plot", "![The ratio to the best peer in each row of the tables below](images/benchmarks.svg)")
     yield root / PAGE, page
-    readme = (root / README).read_text()
-    if block := front(results):
-        readme = replaced(README, readme, "measured", block)
     if part := results.get("opening"):
         yield root / PICTURE, bars.draw(part, PICTURED)
-        readme = replaced(README, readme, "opening", opening(part))
-    yield root / README, readme
+        yield root / README, replaced(README, (root / README).read_text(), "opening", opening(part))
