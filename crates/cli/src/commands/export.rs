@@ -114,6 +114,7 @@ fn write_lines(
         Ok(Flow::Continue)
     })?;
     (lost.keyspaces, lost.unknown_types) = (unread.keyspaces, unread.unknown_types);
+    lost.typed_keyspaces = unread.typed_keyspaces;
     Ok(written)
 }
 

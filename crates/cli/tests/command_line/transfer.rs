@@ -1,6 +1,6 @@
 //! `import` and `export`.
 
-use aryavarth::{Effect, Keyspace, KvStore, WriteBatch};
+use aryavarth::{Effect, Keyspace, KvStore, TypedKeyspace, WriteBatch};
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_values::elements::{CollectionId, Part, position_suffix};
 use aryavarth_values::types::ValueType;
@@ -291,4 +291,19 @@ fn a_large_collection_of_a_server_is_exported_with_its_elements() {
     place.text(&["export", "all.jsonl"]);
     let line = r#"{"cmd":"Set","key":"queue","type":"list","value":["a","b","c"]}"#;
     assert_eq!(String::from_utf8(place.read("all.jsonl")).unwrap(), format!("{line}\n"));
+}
+
+#[test]
+fn recorded_types_are_not_lost_silently() {
+    let place = Place::new();
+    let store = KvStore::open(place.store()).unwrap();
+    TypedKeyspace::<u64, u64>::new(Keyspace::clone(&store)).unwrap().set(&1, &2).unwrap();
+    store.close().unwrap();
+    let loss = || contains("the recorded types of 1 keyspace").and(contains("--hard-links"));
+    for file in ["all.jsonl", "all.rdb"] {
+        place.run(&["export", file]).code(9).stderr(loss());
+        place.run(&["--keyspace", "default", "export", file]).code(9).stderr(loss());
+        place.run(&["export", file, "--allow-loss"]).success().stderr(loss());
+    }
+    place.run(&["backup", "copy"]).code(9).stderr(loss());
 }

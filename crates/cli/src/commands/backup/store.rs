@@ -47,6 +47,12 @@ impl StoreCommands {
             let text = format!("{path} has {others} that no database of a server can hold");
             return Err(Failure::new(Exit::Input, text));
         }
+        if lost.typed_keyspaces > 0 {
+            let typed = counted(lost.typed_keyspaces, "keyspace");
+            let text =
+                format!("{path} has the recorded types of {typed}, which no server can hold");
+            return Err(Failure::new(Exit::Input, text));
+        }
         Ok(StoreCommands { store: directory.store, databases })
     }
 

@@ -16,6 +16,8 @@ pub enum OnLoss {
 pub struct Losses {
     /// Keyspaces that no server shows as a database.
     pub keyspaces: u64,
+    /// Keyspaces for which the library has recorded the types of keys and values.
+    pub typed_keyspaces: u64,
     pub unknown_types: u64,
     /// Streams with idempotent producers, in an RDB file for an older release.
     pub producers: u64,
@@ -38,6 +40,12 @@ impl Losses {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [
             (self.keyspaces, "", "other keyspace", " (--keyspace exports one)"),
+            (
+                self.typed_keyspaces,
+                "the recorded types of ",
+                "keyspace",
+                " (backup --hard-links keeps that)",
+            ),
             (
                 self.producers,
                 "the idempotent producers of ",

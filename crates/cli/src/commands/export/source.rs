@@ -186,9 +186,15 @@ fn records_of_server(
 
 /// The databases that a server would have in this directory, or the keyspace that the user has named.
 pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
-    if directory.is_named {
-        return Ok(vec![(0, directory.keyspace.clone())]);
-    }
+    let found = match directory.is_named {
+        true => vec![(0, directory.keyspace.clone())],
+        false => all_databases(directory, lost)?,
+    };
+    lost.typed_keyspaces = found.iter().filter_map(|(_, keyspace)| keyspace.types()).count() as u64;
+    Ok(found)
+}
+
+fn all_databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
     let mut found = Vec::new();
     for known in directory.keyspaces() {
         match database(&known.name) {
