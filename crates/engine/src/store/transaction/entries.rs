@@ -93,12 +93,14 @@ impl<I> Merge<I> {
         read: Read<I>,
     ) -> Result<Option<Pair>> {
         let (mut removed, mut count): (Option<ops::Range<Vec<u8>>>, _) = (None, 0);
+        let mut from_scan = 0;
         let next = loop {
             let Some((key, stored)) = self.take_key(overlay, end, read)? else { break None };
             overlay.scans[self.scan].pass(end, only(&key));
             if let Some(pair) = self.resolve(overlay, &key, stored)? {
                 break Some(pair);
             }
+            from_scan = from_scan.max(overlay.first_scan_of(&key));
             self.skip_gap(overlay, end, &key);
             let key = only(&key);
             removed = Some(match removed {
@@ -108,9 +110,9 @@ impl<I> Merge<I> {
             count += 1;
         };
         if let Some(gap) = removed.filter(|_| count >= SHORTEST_GAP && !self.has_failed)
-            && let Some(gaps) = overlay.gaps_for(self.scan)
+            && from_scan <= self.scan
         {
-            gaps.add(gap);
+            overlay.add_gap(gap, from_scan);
         }
         Ok(next)
     }
@@ -156,7 +158,7 @@ impl<I> Merge<I> {
     }
 
     fn skip_gap(&mut self, overlay: &mut Overlay, end: End, key: &[u8]) {
-        let Some(gap) = overlay.gaps_for(self.scan).and_then(|gaps| gaps.around(key)) else {
+        let Some(gap) = overlay.gap_around(self.scan, key) else {
             return;
         };
         let scan = &mut overlay.scans[self.scan];

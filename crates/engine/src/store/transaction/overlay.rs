@@ -4,6 +4,7 @@
 //! ascending numbers, and a key keeps its former writes while an iterator may need them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::gaps::Gaps;
@@ -37,9 +38,9 @@ pub(super) struct Overlay {
     pub keyspace: Keyspace,
     /// The versions of each key, oldest first.
     writes: BTreeMap<Vec<u8>, Vec<Version>>,
-    /// The first scan that sees all writes.
-    complete_from: usize,
     gaps: Gaps,
+    /// The first scan that sees all removals in `gaps`.
+    gaps_from: usize,
     pub scans: Vec<Scan>,
     /// The scans whose iterators exist.
     open_scans: BTreeSet<usize>,
@@ -57,8 +58,8 @@ impl SharedOverlay {
         SharedOverlay(Arc::new(Mutex::new(Overlay {
             keyspace: keyspace.clone(),
             writes: BTreeMap::new(),
-            complete_from: 0,
             gaps: Gaps::default(),
+            gaps_from: 0,
             scans: Vec::new(),
             open_scans: BTreeSet::new(),
             first_expiry: None,
@@ -81,16 +82,15 @@ impl Overlay {
         if !matches!(write, Write::Remove) {
             self.gaps.split(key);
         }
-        self.complete_from = self.scans.len();
         let versions = self.writes.entry(key.to_vec()).or_insert_with(|| Vec::with_capacity(1));
         let last_open = self.open_scans.last().copied();
         versions.truncate(versions.partition_point(|it| Some(it.from_scan) <= last_open));
-        versions.push(Version { from_scan: self.complete_from, write });
+        versions.push(Version { from_scan: self.scans.len(), write });
     }
 
     /// The last write to `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Write> {
-        self.get_for(self.complete_from, key)
+        self.get_for(self.scans.len(), key)
     }
 
     /// The last write to `key` before a scan began.
@@ -110,9 +110,20 @@ impl Overlay {
         next.map(|(key, _)| &**key)
     }
 
-    /// The gaps, unless there are writes that the scan does not see.
-    pub fn gaps_for(&mut self, scan: usize) -> Option<&mut Gaps> {
-        (scan >= self.complete_from).then_some(&mut self.gaps)
+    /// The first scan that sees the last write to `key`.
+    pub fn first_scan_of(&self, key: &[u8]) -> usize {
+        self.writes.get(key).and_then(|versions| versions.last()).map_or(0, |last| last.from_scan)
+    }
+
+    /// The gap that contains `key`, unless gaps have removals that the scan does not see.
+    pub fn gap_around(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
+        self.gaps.around(key).filter(|_| scan >= self.gaps_from)
+    }
+
+    /// Adds a range that has no keys for `from_scan` and all later scans.
+    pub fn add_gap(&mut self, gap: Range<Vec<u8>>, from_scan: usize) {
+        self.gaps_from = self.gaps_from.max(from_scan);
+        self.gaps.add(gap);
     }
 
     /// Returns the number of the new scan.

@@ -112,7 +112,7 @@ fn each_of_many_rows_gets_the_number_after_the_last_one() {
 
 #[test]
 fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
-    let reads = |count: u32| {
+    let reads = |count: u32, jobs_per_range: u32| {
         let disk = SimDisk::new();
         let options = Options::tiny().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
@@ -120,16 +120,20 @@ fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
         (0..count).for_each(|key| jobs.set(key.to_be_bytes(), "").unwrap());
         let before = disk.calls();
         let done = store.transaction(|tx| {
-            (0..count).try_for_each(|step| {
+            (0..count).step_by(jobs_per_range as usize).try_for_each(|first| {
                 let mut range = tx.range(&jobs, ..)?;
-                let job = if step % 2 == 0 { range.next() } else { range.next_back() };
-                tx.remove(&jobs, job.unwrap()?.0)
+                (first..first + jobs_per_range).try_for_each(|step| {
+                    let job = if step % 2 == 0 { range.next() } else { range.next_back() };
+                    tx.remove(&jobs, job.unwrap()?.0)
+                })
             })
         });
         done.unwrap();
         assert!(jobs.is_empty());
         disk.calls() - before
     };
-    let (few, many) = (reads(200), reads(800));
-    assert!(many < 5 * few, "{few} and {many} calls of the disk");
+    for jobs_per_range in [1, 2] {
+        let (few, many) = (reads(200, jobs_per_range), reads(800, jobs_per_range));
+        assert!(many < 5 * few, "{few} and {many} calls of the disk");
+    }
 }
