@@ -9,6 +9,7 @@ use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::log::{Effect, Operation};
 use crate::store::comparison::{Comparison, Verdict};
 use crate::store::newest::{Current, Decision};
+use crate::store::turns::Contender;
 use crate::store::{Entry, Keyspace};
 
 /// Short updates of one key often collide a few times, and a turn would slow them.
@@ -213,27 +214,32 @@ impl Keyspace {
     /// assert_eq!(store.update("visits", add_one)?, Some(2_u64.to_le_bytes()));
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
+    ///
+    /// # Errors
+    /// Also [`Conflict`](crate::Error::Conflict) if `change` always waits for a thread that writes the key.
     pub fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>> {
         let (writer, keyspace, key) = (&self.core().writer, self.number(), key.as_ref());
-        let (mut runs, mut longest) = (0, Duration::ZERO);
-        let now = || self.core().options.disk.monotonic();
+        let mut contender = Contender::new(&writer.turns, &*self.core().options.disk);
+        let mut runs = 0;
         loop {
             runs += 1;
-            let turn = (runs > UPDATES_WITHOUT_TURN).then(|| writer.turns.take(longest));
-            let begun = (runs == UPDATES_WITHOUT_TURN).then(now);
+            contender.end_run();
+            if runs > UPDATES_WITHOUT_TURN {
+                contender.keep_turn()?;
+            }
+            if runs >= UPDATES_WITHOUT_TURN {
+                contender.begin_run();
+            }
             let seen = writer.newest_entry(&self.state, key)?;
             let version = seen.as_ref().map(|entry| entry.version);
             let tag = seen.as_ref().map_or(ValueTag::PLAIN, |entry| entry.tag);
             let new =
                 writer.turns.refusing_writes(|| change(seen.as_ref().map(|entry| &*entry.value)));
-            longest = begun.map_or(longest, |begun| now().saturating_sub(begun));
-            // The writers that have waited must wake up first, so this write usually comes before theirs.
-            drop(turn);
-            let decided = writer.write_decided(|newest| {
+            let decided = writer.write_decided_in(&mut contender.turn, |newest| {
                 let current = newest.get(keyspace, key)?;
                 if current.map(|current| current.sequence) != version {
                     return Ok(Decision::Decline(()));

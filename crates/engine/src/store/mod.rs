@@ -288,7 +288,8 @@ impl KvStore {
     ///
     /// If another write has changed what the transaction has read, `run` is called again. So it should
     /// have no other effects. The first three runs lock nothing. Then the transaction gets a turn: other
-    /// writers wait until it commits, and keys expire for it by the time at which that run began.
+    /// writers wait until it commits. If keys that it has read expire during two runs of its turn, the
+    /// second one commits nevertheless.
     ///
     /// A read in `run` may return [`Error::Conflict`]: pass it on. Writes to this store that bypass the
     /// [`Transaction`] return [`Error::InTransaction`]. For transactions that only read, a

@@ -24,6 +24,7 @@ use crate::reclaim::{Guard, pin};
 use crate::record::{Kind, Record};
 use crate::store::Entry;
 use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::turns::Turn;
 use crate::store::write::BatchWriter;
 
 /// The newest value of a key.
@@ -128,15 +129,29 @@ impl BatchWriter {
         &self,
         decide: impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
     ) -> Result<Decision<Sequence, D>> {
-        let claim = Cell::new(Claim::Growth);
+        self.write_decided_in(&mut None, decide)
+    }
+
+    /// As [`write_decided`](BatchWriter::write_decided). The caller's turn ends if it writes.
+    pub fn write_decided_in<'o, W: AsRef<[Operation<'o>]>, D>(
+        &self,
+        turn: &mut Option<Turn<'_>>,
+        decide: impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
+    ) -> Result<Decision<Sequence, D>> {
+        if turn.is_none() {
+            self.turns.admit()?;
+        }
+        let (claim, turn) = (Cell::new(Claim::Growth), Cell::from_mut(turn));
         let decide = |newest: &Newest<'_>| -> Result<Decision<W, D>> {
             let decision = decide(newest)?;
             if let Decision::Write(operations) = &decision {
                 claim.set(claim_of(operations.as_ref()));
+                turn.set(None);
             }
             Ok(decision)
         };
-        let decided = self.admitted(|| claim.get(), || self.try_to_write_decided(&decide))?;
+        let decided =
+            self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))?;
         if matches!(decided, Decision::Write(_)) {
             // Afterwards, as only the decision shows whether the write removes.
             self.compactor.await_credit(|| claim.get());

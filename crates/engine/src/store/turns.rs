@@ -19,11 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::disk::Disk;
 use crate::error::{Error, Result};
 
 /// Writers wait for a turn for this time, plus [`RUNS_IN_TURN`] times the longest run.
 const SHORTEST_TURN: Duration = Duration::from_secs(1);
 const RUNS_IN_TURN: u32 = 3;
+/// If so many ever longer turns are revoked, the closure waits for the writer that is in its way.
+const MOST_REVOKED_TURNS: u32 = 3;
 
 thread_local! {
     /// The stores for which this thread is in the closure of a transaction.
@@ -88,7 +91,7 @@ impl Turns {
     }
 
     /// Waits for all earlier turns, and begins one for a closure that has run for up to `longest`.
-    pub fn take(&self, longest: Duration) -> Turn<'_> {
+    fn take(&self, longest: Duration) -> Turn<'_> {
         let mut queue = self.queue();
         let number = queue.first + queue.limits.len() as u64;
         queue.limits.push_back(SHORTEST_TURN + longest * RUNS_IN_TURN);
@@ -134,7 +137,7 @@ pub fn outside_transactions(run: impl FnOnce()) {
 }
 
 impl Turn<'_> {
-    pub fn is_revoked(&self) -> bool {
+    fn is_revoked(&self) -> bool {
         self.turns.queue().first != self.number
     }
 }
@@ -142,5 +145,56 @@ impl Turn<'_> {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.turns.end(&mut self.turns.queue(), self.number);
+    }
+}
+
+/// A closure that is repeated after conflicts. Its longest run sets the time limit of its turns.
+pub struct Contender<'a> {
+    turns: &'a Turns,
+    clock: &'a dyn Disk,
+    /// The owner drops it while the appender is locked for its write.
+    pub turn: Option<Turn<'a>>,
+    revoked_turns: u32,
+    /// When the current run began, if it is timed.
+    begun: Option<Duration>,
+    longest: Duration,
+}
+
+impl<'a> Contender<'a> {
+    pub fn new(turns: &'a Turns, clock: &'a dyn Disk) -> Contender<'a> {
+        Contender {
+            turns,
+            clock,
+            turn: None,
+            revoked_turns: 0,
+            begun: None,
+            longest: Duration::ZERO,
+        }
+    }
+
+    pub fn begin_run(&mut self) {
+        self.begun = Some(self.clock.monotonic());
+    }
+
+    pub fn end_run(&mut self) {
+        if let Some(begun) = self.begun.take() {
+            self.longest = self.longest.max(self.clock.monotonic().saturating_sub(begun));
+        }
+    }
+
+    /// Waits for a turn, unless it has one.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if too many turns were revoked.
+    pub fn keep_turn(&mut self) -> Result<()> {
+        if self.turn.as_ref().is_some_and(|turn| !turn.is_revoked()) {
+            return Ok(());
+        }
+        self.revoked_turns += u32::from(self.turn.is_some());
+        if self.revoked_turns == MOST_REVOKED_TURNS {
+            return Err(Error::Conflict);
+        }
+        self.turn = Some(self.turns.take(self.longest));
+        Ok(())
     }
 }

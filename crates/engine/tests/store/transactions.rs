@@ -10,6 +10,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Options, Result, Transaction, UnixMillis};
 use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
 
+mod in_flight;
 mod ranges;
 mod turns;
 

@@ -116,14 +116,19 @@ impl Transaction {
         let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
         core.contents.check_open()?;
-        // After an undisturbed turn, it takes effect at the moment of its snapshot. So keys that
-        // expire or move all the time cannot starve it.
-        let is_undisturbed = self.log_state == Some(LogState::of(&appender));
-        if !is_undisturbed && !self.is_valid(core, overlays, &appender)?.0 {
+        // As a last resort, it takes effect at the moment of its snapshot. Otherwise keys that
+        // expire all the time would starve it.
+        let is_exempt = self.ignores_expiry && self.is_undisturbed(&appender);
+        if !is_exempt && !self.is_valid(core, overlays, &appender)?.0 {
             return Ok(Some(self.source));
         }
         *turn = None;
         core.writer.write_looked_up(appender, operations, seen, guard).map(|_| None)
+    }
+
+    /// Whether this run has a turn, and nothing was written during it.
+    fn is_undisturbed(&self, appender: &Appender) -> bool {
+        self.log_state == Some(LogState::of(appender))
     }
 
     /// Ends a transaction without writes and scans. What it has read must be durable, and must have
@@ -157,7 +162,10 @@ impl Transaction {
                 }
             }
             for overlay in overlays.iter().filter(|overlay| !overlay.scans.is_empty()) {
-                if !self.are_scans_valid(overlay, appender)? {
+                // A record that compaction has moved counts as a change of its range.
+                let is_unchanged =
+                    self.is_undisturbed(appender) || self.are_scans_unchanged(overlay, appender)?;
+                if !is_unchanged || self.may_have_expired(overlay) {
                     return Ok(false);
                 }
             }
@@ -167,7 +175,7 @@ impl Transaction {
         Ok((is_valid, newest.saw_in_flight()))
     }
 
-    fn are_scans_valid(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {
+    fn are_scans_unchanged(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {
         let keyspace = &overlay.keyspace;
         let changed = self.in_flight.differences(&appender.in_flight, keyspace.number());
         for part in Scan::all_read_parts(&overlay.scans) {
@@ -177,8 +185,13 @@ impl Transaction {
                 return Ok(false);
             }
         }
+        Ok(true)
+    }
+
+    fn may_have_expired(&self, overlay: &Overlay) -> bool {
+        let clock = &overlay.keyspace.contents().segments.clock;
         // After a change of the wall clock, a time of day no longer says when an entry expires.
-        let is_exact = keyspace.contents().segments.clock.time_of_day_deviation() == self.deviation;
-        Ok(overlay.first_expiry.is_none_or(|at| is_exact && !self.has_passed(Some(at))))
+        let is_exact = clock.time_of_day_deviation() == self.deviation;
+        overlay.first_expiry.is_some_and(|at| !is_exact || self.has_passed(Some(at)))
     }
 }

@@ -66,6 +66,10 @@ pub struct Transaction {
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
     /// The state of the log when it began, if it has a turn.
     log_state: Option<LogState>,
+    /// Whether the run before has failed in the same state of the log, so only because keys expired.
+    ignores_expiry: bool,
+    /// The state of the log at `last`, if it reads the newest state, and the snapshot may lack a part.
+    newer_than_snapshot: Option<LogState>,
     /// The difference between the expiry clock and the time of day when it began.
     deviation: i64,
     overlays: BTreeMap<KeyspaceNumber, SharedOverlay>,
@@ -226,7 +230,9 @@ impl Transaction {
 
 impl Transaction {
     fn begin(store: &KvStore, source: Source, turn: Option<&Turn<'_>>) -> Result<Transaction> {
-        let deviation = store.contents().segments.clock.time_of_day_deviation();
+        let segments = &store.contents().segments;
+        let first_unapplied = segments.applied();
+        let deviation = segments.clock.time_of_day_deviation();
         let mut log_state = None;
         let (snapshot, in_flight) = match source {
             Source::Newest => (store.snapshot()?, AllInFlight::default()),
@@ -239,7 +245,12 @@ impl Transaction {
             Source::Snapshot => snapshot_with_in_flight(store)?,
         };
         // Read afterwards, so it includes all that the snapshot has.
-        let last = store.contents().segments.last_sequence();
+        let mut last = segments.last_sequence();
+        let mut newer_than_snapshot = None;
+        if source == Source::Newest && last >= first_unapplied {
+            let appender = store.core().log_end.lock();
+            (last, newer_than_snapshot) = (segments.last_sequence(), Some(LogState::of(&appender)));
+        }
         Ok(Transaction {
             snapshot,
             in_flight,
@@ -248,6 +259,8 @@ impl Transaction {
             last,
             reads: HashMap::new(),
             log_state,
+            ignores_expiry: false,
+            newer_than_snapshot,
             deviation,
             overlays: BTreeMap::new(),
             has_failed: false,
@@ -289,12 +302,30 @@ impl Transaction {
             (None, None) if self.snapshot.contains(keyspace, key)? => {
                 return self.conflict(Source::Snapshot);
             }
-            (None, None) => false,
+            (None, None) => {
+                // A key that was in flight at the start leaves no trace if it was removed since.
+                let has_changed = |then| then != LogState::of(&core.log_end.lock());
+                if self.newer_than_snapshot.is_some_and(has_changed) {
+                    self.switch_to_snapshot()?;
+                }
+                false
+            }
         };
         if is_newer {
             return self.conflict(self.source);
         }
         Ok(found)
+    }
+
+    /// Reads the snapshot from now on. It is a conflict if earlier reads differ from the snapshot.
+    fn switch_to_snapshot(&mut self) -> Result<()> {
+        for ((number, key), version) in &self.reads {
+            if self.snapshot.version(*number, key)? != *version {
+                return self.conflict(Source::Snapshot);
+            }
+        }
+        self.source = Source::Snapshot;
+        Ok(())
     }
 
     /// The entry that a write in flight gives its key.
@@ -318,13 +349,7 @@ impl Transaction {
     ) -> Result<TransactionEntries<I>> {
         self.snapshot.check_store(keyspace)?;
         if self.source == Source::Newest {
-            // What was read must be in the snapshot, too.
-            for ((number, key), version) in &self.reads {
-                if self.snapshot.version(*number, key)? != *version {
-                    return self.conflict(Source::Snapshot);
-                }
-            }
-            self.source = Source::Snapshot;
+            self.switch_to_snapshot()?;
         }
         let overlay = self.overlay(keyspace).clone();
         let scan = overlay.lock().begin_scan(range, &self.in_flight);

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Error, Expected, Keyspace, KvStore, Options, Result, WriteBatch};
+use aryavarth::{Error, Expected, Keyspace, KvStore, Options, Result, Transaction, WriteBatch};
 
 use super::{number, on_other_thread, with_stores};
 
@@ -125,7 +125,33 @@ fn keys_that_expire_all_the_time_do_not_starve_a_transaction() {
         disk.advance(Duration::from_millis(100));
         tx.set(&store, "done", "").map(|()| seen)
     });
-    assert_eq!(seen.unwrap(), 17);
+    assert_eq!(seen.unwrap(), 16);
+}
+
+#[test]
+fn a_lease_that_expires_during_a_turn_is_a_conflict() -> Result<()> {
+    let reads: [fn(&mut Transaction, &Keyspace) -> Result<bool>; 2] = [
+        |tx, keys| tx.contains(keys, "lease"),
+        |tx, keys| Ok(tx.iter_prefix(keys, "lease")?.next().is_some()),
+    ];
+    for has_lease in reads {
+        let disk = SimDisk::new();
+        let (store, mut runs) = (simulated(&disk), 0);
+        store.set("lease", "")?;
+        store.transaction(|tx| {
+            runs += 1;
+            if !has_lease(tx, &store)? {
+                return Ok(());
+            }
+            match runs {
+                ..4 => _ = on_other_thread(|| store.expire_in("lease", Duration::from_secs(1)))?,
+                _ => disk.advance(Duration::from_secs(2)),
+            }
+            tx.set(&store, "result", "")
+        })?;
+        assert_eq!(store.get("result")?, None);
+    }
+    Ok(())
 }
 
 #[test]
@@ -177,4 +203,37 @@ fn a_slow_update_finishes_beside_a_writer_and_refuses_direct_writes() {
         is_done.store(true, Ordering::Relaxed);
         assert!(updated.is_ok() && writer.join().unwrap());
     });
+}
+
+#[test]
+fn an_update_writes_before_the_writers_that_have_waited_for_its_turn() {
+    let store = KvStore::in_memory().unwrap();
+    for _ in 0..20 {
+        let mut runs = 0;
+        let updated = std::thread::scope(|scope| {
+            store.update("a", |_| {
+                runs += 1;
+                if runs < 9 {
+                    on_other_thread(|| store.set("a", "")).unwrap();
+                } else if runs == 9 {
+                    (0..8).for_each(|_| _ = scope.spawn(|| store.set("a", "").unwrap()));
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                Some("updated")
+            })
+        });
+        assert_eq!((updated.unwrap(), runs), (Some("updated"), 9));
+    }
+}
+
+#[test]
+fn an_update_that_waits_for_the_writer_in_its_way_ends() {
+    let (store, mut runs) = (simulated(&SimDisk::new()), 0);
+    let endless = store.update("a", |_| {
+        runs += 1;
+        assert!(runs <= 8 + 3);
+        on_other_thread(|| store.set("a", "")).unwrap();
+        Some("updated")
+    });
+    assert!(matches!(endless, Err(Error::Conflict)));
 }
