@@ -15,6 +15,24 @@ const KINDS: &[(&str, &str)] = &[
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
          vsim",
     ),
+    (
+        "Cuckoo filters",
+        "cf.add cf.addnx cf.count cf.del cf.exists cf.info cf.insert cf.insertnx cf.loadchunk \
+         cf.mexists cf.reserve cf.scandump",
+    ),
+    ("count-min sketches", "cms.incrby cms.info cms.initbydim cms.initbyprob cms.merge cms.query"),
+    ("Top-K", "topk.add topk.count topk.incrby topk.info topk.list topk.query topk.reserve"),
+    (
+        "t-digests",
+        "tdigest.add tdigest.byrank tdigest.byrevrank tdigest.cdf tdigest.create tdigest.info \
+         tdigest.max tdigest.merge tdigest.min tdigest.quantile tdigest.rank tdigest.reset \
+         tdigest.revrank tdigest.trimmed_mean",
+    ),
+    (
+        "time series",
+        "ts.add ts.alter ts.create ts.createrule ts.decrby ts.del ts.deleterule ts.get ts.incrby \
+         ts.info ts.madd ts.mget ts.mrange ts.mrevrange ts.queryindex ts.range ts.revrange",
+    ),
     ("suggestions", "ft.sugadd ft.sugdel ft.sugget ft.suglen"),
     ("synonyms", "ft.synadd ft.syndump ft.synupdate"),
     ("spell checks", "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck"),
@@ -66,6 +84,7 @@ mod tests {
     fn names_what_is_missing() {
         assert_eq!(absent(b"VADD"), Some("vector sets"));
         assert!(absent(b"FailOver").is_some_and(|kind| kind.contains("REPLICAOF")));
+        assert_eq!(absent(b"CF.ADD"), Some("Cuckoo filters"));
         assert_eq!(absent(b"get"), None);
         assert_eq!(absent(b"nothing"), None);
     }
