@@ -1,6 +1,6 @@
 //! Types of settings: how their values are parsed and printed.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -215,11 +215,14 @@ impl Kind for Option<PathBuf> {
 }
 
 impl Kind for Option<SocketAddr> {
-    const SHAPE: &'static str = "address and port, such as 127.0.0.1:9121 or [::1]:9121, or empty";
+    const SHAPE: &'static str = "local port, address and port such as 10.0.0.1:16379 (peer) or [::1]:9121 (admin), or empty";
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<SocketAddr>, Refusal> {
         if text.is_empty() {
             return Ok(None);
+        }
+        if let Ok(port) = text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
+            return Ok(Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port))));
         }
         let address = text.parse().map_err(|_| Refusal::other("not an address and a port"))?;
         Ok(Some(address))

@@ -21,6 +21,15 @@ fn nothing_given_is_the_default() {
 }
 
 #[test]
+fn a_port_alone_is_a_local_address() {
+    for text in ["9122", "localhost:9122"] {
+        let config = Config::load(&from(&[], &[("admin-address", text)])).unwrap();
+        assert_eq!(config.admin_address, Some((Ipv4Addr::LOCALHOST, 9122).into()));
+    }
+    assert!(Config::load(&from(&[], &[("admin-address", "65536")])).is_err());
+}
+
+#[test]
 fn a_node_of_a_cluster_writes_fewer_checkpoints_unless_set_otherwise() {
     let interval = |flags: &[(&str, &str)]| {
         let config = Config::load(&from(&[], flags)).unwrap();
