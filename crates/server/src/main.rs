@@ -29,7 +29,7 @@ use aryavarth_os::signals::{self, Signal};
 use aryavarth_os::{heap, logging, process};
 use aryavarth_server::{Error, Running, Server, start_node};
 use aryavarth_settings::{
-    Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
+    Config, LogFormat, Place, ServerArguments, Sources, Switch, Task, is_secret, standalone,
 };
 use clap::{Arg, ArgAction, FromArgMatches};
 use parking_lot::Mutex;
@@ -119,6 +119,9 @@ fn serve(
     let renamed = aryavarth_server::rename_commands(&config.redis.renamed_commands);
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
     let logging = logging::init(&config, console);
+    if config.daemonize == Switch::Yes && !redis::is_called() {
+        tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");
+    }
     end_process_on_panic(Exit::Panicked.code().into());
     let started = log_crashes(&config).and_then(|()| watch_signals());
     let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
@@ -150,6 +153,11 @@ fn failure(error: Error) -> Failure {
     };
     match error {
         Error::Store(error) => error.into(),
+        Error::Listen { ref source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
+            let advice = "stop the program that listens there, or choose another address: --port \
+                          sets the port for clients, and --admin-address that of the console";
+            Failure::new(exit, error.to_string()).hinted(exit, advice)
+        }
         error => Failure::new(exit, error.to_string()),
     }
 }
