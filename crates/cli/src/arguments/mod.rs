@@ -2,6 +2,7 @@
 
 mod changes;
 mod cluster;
+mod habits;
 mod keyspaces;
 mod migrate;
 mod repl;
@@ -16,9 +17,9 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth_settings::ServerArguments;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::examples;
 use crate::exit::{self, Exit};
@@ -103,7 +104,7 @@ impl Arguments {
     /// Parses the command line. `--help` and `--version` are errors, too.
     pub fn read(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
-        let matches = find_matches(&mut command, words)?;
+        let matches = habits::find_matches(&mut command, words)?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
         arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -134,7 +135,8 @@ impl Arguments {
         }
         if let Command::Cli(cli) = &arguments.command {
             let typed = arguments.server.addr.clone().filter(|_| is_typed("addr"));
-            let applied = cli.target.apply(&mut arguments.server, typed.as_deref());
+            let applied = habits::refuse_late_options(words, &cli.command)
+                .and_then(|()| cli.target.apply(&mut arguments.server, typed.as_deref()));
             applied.map_err(|message| command.error(ErrorKind::ArgumentConflict, message))?;
         }
         let logins = ["user", "password", "password_file", "tls", "cacert", "cert", "tls_key"];
@@ -161,30 +163,6 @@ impl Arguments {
         }
         Ok(arguments)
     }
-}
-
-/// Parses the words, with help for those who know `redis-cli`.
-fn find_matches(
-    command: &mut clap::Command,
-    words: &[OsString],
-) -> std::result::Result<ArgMatches, clap::Error> {
-    let mut error = match command.try_get_matches_from_mut(words) {
-        Ok(matches) => return Ok(matches),
-        Err(error) => error,
-    };
-    // In `cli`, `-h` asks for help only if no host follows.
-    if let [before @ .., last] = words
-        && last == "-h"
-        && error.kind() == ErrorKind::InvalidValue
-    {
-        return command.try_get_matches_from_mut([before, &["--help".into()]].concat());
-    }
-    let has_command = words.iter().any(|word| command.find_subcommand(word).is_some());
-    if error.kind() == ErrorKind::InvalidSubcommand && !has_command {
-        let tip = "`aryavarth cli COMMAND …` sends a command of Redis to a server";
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    Err(error)
 }
 
 #[derive(Debug, Subcommand)]
@@ -461,7 +439,7 @@ pub struct Import {
     /// The file, which may be an RDB file of Redis or Valkey (dump.rdb); - for standard input
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub file: Option<Place>,
-    /// Copy the keys of a Redis server with their times of expiry:
+    /// Copy the keys of a Redis server with their times of expiry: PORT, HOST:PORT,
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// (with TLS). Without DATABASE,
     /// copies all databases into those with the same numbers
     #[arg(long, value_name = "URL", conflicts_with_all = ["format", "acknowledge"])]

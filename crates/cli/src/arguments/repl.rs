@@ -46,7 +46,8 @@ pub struct Cli {
     /// Take the last argument of the command from standard input
     #[arg(short = 'x', long, requires = "command")]
     pub stdin_argument: bool,
-    /// The command and its arguments [default: a prompt, or the lines of standard input]
+    /// The command and its arguments, after all options [default: a prompt, or the lines of
+    /// standard input]
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
     #[command(flatten)]

@@ -13,9 +13,10 @@ const SERVER: &str = "Options to work with a server";
 
 #[derive(Clone, Debug, Args)]
 pub struct Server {
-    /// Use the server at this address instead of a directory; with `serve`, the address to listen
-    /// on. Also a PORT of this machine, the /PATH of a socket, redis://[USER:PASSWORD@]HOST, and
-    /// rediss:// with TLS. Of several nodes, HOST:PORT,HOST:PORT,…, the first that answers is used
+    /// Use the server at this address instead of a directory. Also a PORT of this machine, the
+    /// /PATH of a socket, redis://[USER:PASSWORD@]HOST, and rediss:// with TLS. Of several nodes,
+    /// HOST:PORT,HOST:PORT,…, the first that answers is used. `serve` listens on the address of
+    /// this option, but ignores the variable: it reads ARYAVARTH_BIND and ARYAVARTH_PORT
     #[arg(
         long,
         visible_short_aliases = ['p', 'u'],

@@ -94,8 +94,9 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
 }
 
 fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Result<Endpoint> {
-    if !url.contains("://") {
-        let message = "--from takes a URL such as redis://host:6379";
+    // A single name, such as dump.rdb, is more likely a file than a host.
+    if !url.contains(':') && url.parse::<u16>().is_err() {
+        let message = "--from takes PORT, HOST:PORT, or a URL such as redis://host:6379";
         return Err(Failure::new(Exit::Usage, message));
     }
     let mut address = address("--from", url, style)?;

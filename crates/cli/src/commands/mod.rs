@@ -261,8 +261,16 @@ fn location(
     let mut addresses = addresses.into_iter();
     let Some(first) = addresses.next() else { return Ok(Location::Directory(directory)) };
     let others = addresses.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
-    let endpoint = Endpoint { others, ..Endpoint::of(server, first, style)? };
-    Ok(Location::Server(Box::new(endpoint)))
+    let endpoint = match command {
+        Command::Cli(_) => {
+            let password = crate::redis_cli::PASSWORD_VARIABLES
+                .iter()
+                .find_map(|name| std::env::var(name).ok());
+            Endpoint::of_cli(server, first, password, style)?
+        }
+        _ => Endpoint::of(server, first, style)?,
+    };
+    Ok(Location::Server(Box::new(Endpoint { others, ..endpoint })))
 }
 
 /// Parses `--addr`: a server, its socket, or several nodes of a cluster.

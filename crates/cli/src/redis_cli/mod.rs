@@ -37,6 +37,7 @@ use crate::output::{Output, Style};
 use crate::remote::Endpoint;
 use crate::remote::dialect::{complain, reason};
 use crate::repl::{self, Form, OnError, OnMoved};
+pub use options::PASSWORD_VARIABLES;
 use options::{Mode, Options};
 
 /// Whether the program was started as `redis-cli` or `valkey-cli`.

@@ -17,7 +17,7 @@ use crate::remote::{Dialect, Endpoint, Protocol};
 use crate::repl::{Form, OnError, OnMoved};
 
 /// The environment variables with the password. The first one that is set counts.
-const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
+pub const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
 /// Timeout for a connection: the operating system gives up earlier. Replies have no timeout.
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -93,6 +93,24 @@ impl Endpoint {
         Ok(Endpoint { style, ..Endpoint::with_login(arguments, address, login)? })
     }
 
+    /// The server of `cli`. Without another password, it logs in as `redis-cli` does: with the
+    /// single word before the `@` of a URL, or else with `fallback`.
+    pub fn of_cli(
+        arguments: &Server,
+        mut address: Address,
+        fallback: Option<String>,
+        style: Style,
+    ) -> Result<Endpoint> {
+        let has_password = arguments.password.is_some()
+            || arguments.password_file.is_some()
+            || address.password.is_some()
+            || variable(PASSWORD_VARIABLE).is_some();
+        if !has_password {
+            address.password = address.user.take().or(fallback).filter(|word| !word.is_empty());
+        }
+        Endpoint::of(arguments, address, style)
+    }
+
     /// The server of a URL, with the URL's login. Only the certificates come from `arguments`.
     pub fn of_url(arguments: &Server, address: Address) -> Result<Endpoint> {
         let password = match &address.password {
@@ -261,4 +279,29 @@ fn tls(arguments: &Server) -> Result<Tls> {
     let config =
         certificates::of_client(builder, arguments.cert.as_deref(), arguments.tls_key.as_deref())?;
     Ok(Tls { config, name: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::arguments::Arguments;
+
+    #[test]
+    fn cli_finds_the_password_where_redis_cli_does() {
+        for (line, user, password) in [
+            ("aryavarth cli -p 7", None, "fallback"),
+            ("aryavarth cli -p 7 --user ann", Some("ann"), "fallback"),
+            ("aryavarth cli -u redis://s@db:7/2", None, "s"),
+            ("aryavarth cli -u redis://ann:s@db", Some("ann"), "s"),
+            ("aryavarth cli -u redis://ann@db -a s", Some("ann"), "s"),
+        ] {
+            let words = Vec::from_iter(line.split(' ').map(OsString::from));
+            let server = Arguments::read(&words).unwrap().server;
+            let address = Address::parse(server.addr.as_ref().unwrap()).unwrap();
+            let endpoint = Endpoint::of_cli(&server, address, Some("fallback".into()), Style::Text);
+            let login = endpoint.unwrap().login.unwrap();
+            assert_eq!(login.user.as_deref(), user, "{line}");
+            assert_eq!(login.password, password.as_bytes(), "{line}");
+        }
+    }
 }

@@ -562,7 +562,9 @@ fn a_copy_that_is_cut_leaves_what_it_has() {
 fn a_source_that_is_none_is_reported() {
     let place = Place::new();
     for (url, code) in [
-        ("127.0.0.1:1", 2),
+        ("dump.rdb", 2),
+        ("1", 13),
+        ("127.0.0.1:1", 13),
         ("http://127.0.0.1:1", 2),
         ("redis://", 2),
         ("redis://127.0.0.1:1", 13),
