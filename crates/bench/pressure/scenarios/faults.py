@@ -11,7 +11,7 @@ from nodes import administer, await_health, await_readiness, leader_of
 from . import documents
 from .background import repeating
 from .jobs import Jobs, check_jobs
-from .levels import Levels
+from .levels import SERVER_OPTIONS, Levels
 from .model import COUNTER
 from .monitor import monitored
 
@@ -120,6 +120,7 @@ class Events:
 def scenario(run):
     """BullMQ and searches on a replicated server, while nodes are killed, restarted and replaced, and backups are restored."""
     print(f"--seed {run.options.seed}")
+    run.options.server_options = run.options.server_options or SERVER_OPTIONS
     served = documents.Documents(run)
     with monitored(run, served):
         served.fill()

@@ -7,9 +7,11 @@ from container import Container, Failed
 
 # The mean of the last third of a run may be that of the second times `GROWTH`, plus these megabytes.
 GROWTH = 1.1
-SLACK = {Container.heap_mb: 8, Container.disk_mb: 64}
+SLACK = {Container.heap_mb: 8, Container.disk_mb: 0}
 # In a shorter run, caches and logs are still filling.
 MIN_SECONDS = 1800
+# A busy store keeps four segments of stale data. With the default size, that alone grows for over an hour.
+SERVER_OPTIONS = ["--segment-size", "16mb"]
 
 
 class Levels:
