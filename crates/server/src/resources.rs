@@ -51,7 +51,6 @@ pub(crate) fn start(data: Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 continue;
             }
             measured = clock::monotonic();
-            data.adjust_memory_budget(|it| memory_budget::current(&data.config().current(), it));
             watch.measure(&data);
         }
     })
@@ -72,6 +71,7 @@ impl Watch {
     }
 
     fn measure(&mut self, data: &Data) {
+        data.adjust_memory_budget(|it| memory_budget::current(&data.config().current(), it));
         let (config, stats) = (data.config().current(), data.store_stats());
         let records = match config.index_memory.0 {
             0 => {
