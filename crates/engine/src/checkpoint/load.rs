@@ -127,10 +127,12 @@ impl Checkpoint {
                         return Err(Error::corrupt(path, 0, "the count of tables is not valid"));
                     }
                     let tables = index.tables().zip(&stored.parts);
+                    let mut built = Vec::with_capacity(tables.len());
                     for (table, range) in tables.filter(|(_, range)| !range.is_empty()) {
                         read_entries(&all, range, &current, path, &mut entries)?;
-                        index.restore(table, entries.iter().copied());
+                        built.push(index.build_table(table, entries.iter().copied()));
                     }
+                    built.into_iter().for_each(|table| index.restore(table));
                     for entry in displaced(&current)? {
                         displace((keyspaces, seed), index, &entry).ok_or_else(invalid)?;
                     }

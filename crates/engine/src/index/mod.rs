@@ -329,14 +329,30 @@ impl Index {
         self.history.free(most)
     }
 
-    /// Fills an empty table, for example from a checkpoint. Fastest in the order of
-    /// [`entries`](Self::entries). Several tables can be restored at the same time.
+    /// Builds a table for [`restore`](Self::restore). Fastest in the order of
+    /// [`entries`](Self::entries).
+    pub fn build_table(
+        &self,
+        table: TableNumber,
+        entries: impl ExactSizeIterator<Item = Entry>,
+    ) -> BuiltTable {
+        BuiltTable {
+            table,
+            count: entries.len(),
+            array: Table::array_of(self.sizing(table), entries),
+        }
+    }
+
+    /// Fills an empty table, for example from a checkpoint. Several tables can be restored at the
+    /// same time.
+    ///
+    /// Build all tables first, because this allocates a small block. Between the arrays, such blocks
+    /// keep the allocator from joining their holes when the tables grow.
     ///
     /// # Panics
     /// If the table has entries.
-    pub fn restore(&self, table: TableNumber, entries: impl ExactSizeIterator<Item = Entry>) {
-        let count = entries.len();
-        let Some(array) = Table::array_of(self.sizing(table), entries) else { return };
+    pub fn restore(&self, BuiltTable { table, count, array }: BuiltTable) {
+        let Some(array) = array else { return };
         let mut counts = self.counts();
         self.table(table).restore(&mut counts[self.position(table)], &pin(), array, count);
         self.add_to_len(count as u64);
@@ -370,6 +386,13 @@ impl Index {
         debug_assert!(self.overlay.load(guard).is_none(), "an index has at most one overlay");
         self.overlay.replace(Some(overlay), guard);
     }
+}
+
+/// A table that is not in its index yet.
+pub struct BuiltTable {
+    table: TableNumber,
+    count: usize,
+    array: Option<Array>,
 }
 
 /// The entries of an index before it was cleared.

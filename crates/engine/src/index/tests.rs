@@ -200,7 +200,7 @@ fn a_restored_table_has_the_same_entries() {
                 entries.reverse();
             }
             let other = Index::new();
-            other.restore(key(0).table(), entries.into_iter());
+            other.restore(other.build_table(key(0).table(), entries.into_iter()));
             check(&other);
             assert_eq!(other.len(), keys);
             for number in 0..keys {
@@ -220,7 +220,7 @@ fn a_restored_table_has_the_same_entries() {
 fn a_table_with_entries_is_not_restored() {
     let (index, key) = (Index::new(), hash(2, 2));
     index.writer().insert(key, location(0));
-    index.restore(key.table(), index.entries(key.table()).into_iter());
+    index.restore(index.build_table(key.table(), index.entries(key.table()).into_iter()));
 }
 
 #[test]

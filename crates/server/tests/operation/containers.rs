@@ -104,6 +104,9 @@ fn an_index_that_fills_its_container_refuses_writes_and_opens_again() {
     let server = container.start(&[]);
     let mut client = server.client();
     assert_eq!(client.call(&[b"DBSIZE"]).value(), Some(keys as u64));
+    // The replay has replaced the tables of the checkpoint, whose memory must not be left as holes.
+    let unused: i64 = client.info("mem_fragmentation_bytes").parse().unwrap();
+    assert!(unused < 14 << 20, "{unused}");
     for request in 0..10 {
         let mut words = vec!["DEL".to_owned()];
         words.extend((0..ITEMS).map(|number| format!("{request}:{number}")));

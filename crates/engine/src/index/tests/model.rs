@@ -95,7 +95,7 @@ impl Pair {
     fn reopen(&mut self) {
         let index = Index::new();
         for number in TableNumber::all() {
-            index.restore(number, self.index.entries(number).into_iter());
+            index.restore(index.build_table(number, self.index.entries(number).into_iter()));
         }
         self.index = index;
     }

@@ -135,7 +135,7 @@ fn tables_are_restored_at_the_same_time() {
     thread::scope(|scope| {
         for table in 0..8 {
             let (index, number) = (&index, TableNumber::new(table).unwrap());
-            scope.spawn(move || index.restore(number, entries(table)));
+            scope.spawn(move || index.restore(index.build_table(number, entries(table))));
         }
     });
     check(&index);
