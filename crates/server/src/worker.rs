@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  a round:  wait for events
-//!            each ready connection: read, evaluate its requests, gather replies
+//!            each ready connection: read, evaluate its requests, gather replies; send long ones
 //!            propose their writes, one batch for each shard queue
 //!            each connection: send the replies that may go out
 //! ```
@@ -70,7 +70,7 @@ use mio::{Events, Poll, Token};
 
 use self::accept::Acceptor;
 use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
-use self::connections::Connections;
+use self::connections::{Connections, SENT_EARLY};
 use self::deliver::Deliveries;
 use self::ready::Weight;
 use self::requests::evaluate;
@@ -316,10 +316,15 @@ impl Worker {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             connection.listed = false;
             let received = self.serve(token, now);
+            if self.connections.slab.get(token).is_some_and(|c| c.output.pending() > SENT_EARLY) {
+                self.connections.send_long(token);
+            }
             let ended = clock::monotonic();
             let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
-            if received > 0 || turn >= STEP {
-                self.connections.slab[token].recent_turns.add(turn);
+            if (received > 0 || turn >= STEP)
+                && let Some(connection) = self.connections.slab.get_mut(token)
+            {
+                connection.recent_turns.add(turn);
             }
         }
         self.fetches.start(&self.server, &self.connections.handle);

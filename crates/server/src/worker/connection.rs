@@ -26,8 +26,6 @@ pub(super) const READ: usize = 64 << 10;
 const UNKNOWN_READ: usize = 4 << 10;
 /// How long a client whose reply was cut may read none of its earlier replies.
 const LAST_REPLIES: Duration = Duration::from_secs(2);
-/// Bytes sent at once, about a millisecond's worth: a client that reads fast takes all of a long reply.
-const SENT_AT_ONCE: usize = 4 << 20;
 /// Bytes of unsent output below which more of a snapshot is appended.
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum number of bytes that are kept for a client that has not logged in.
@@ -281,9 +279,9 @@ impl Connection {
         }
     }
 
-    /// Sends replies until the socket accepts no more, or for about a millisecond.
-    pub fn flush(&mut self) {
-        let mut left = SENT_AT_ONCE;
+    /// Sends up to `most` bytes of replies, as far as the socket accepts them.
+    pub fn flush(&mut self, most: usize) {
+        let mut left = most;
         while left > 0 {
             let bytes = self.output.ready();
             if bytes.is_empty() {

@@ -22,8 +22,10 @@ use super::requests::pause_above;
 use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
 
-/// Bytes of unsent messages above which a connection does not wait for the end of the round.
+/// Bytes of unsent output above which a connection does not wait for the end of the round.
 pub(super) const SENT_EARLY: usize = 64 << 10;
+/// Bytes of a long output that are sent at once, about a millisecond's worth.
+const SENT_AT_ONCE: usize = 4 << 20;
 
 pub(super) struct Connections {
     /// The number of the worker.
@@ -124,8 +126,17 @@ impl Connections {
         self.list(token);
     }
 
-    /// Sends the replies that may be sent `now`.
+    /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's next turn.
     pub fn send(&mut self, token: usize, now: Duration) {
+        self.send_up_to(SENT_EARLY, token, now);
+    }
+
+    /// Sends a long output. That can take a [`STEP`], so the caller must look at the clock afterwards.
+    pub fn send_long(&mut self, token: usize) {
+        self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
+    }
+
+    fn send_up_to(&mut self, most: usize, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
         connection
             .output
@@ -141,7 +152,7 @@ impl Connections {
         connection.refill();
         if connection.may_send() {
             let before = connection.output.pending();
-            connection.flush();
+            connection.flush(most);
             let sent = before.saturating_sub(connection.output.pending());
             if sent > 0 {
                 // A client that receives a large reply is not idle.
@@ -225,7 +236,7 @@ impl Connections {
         }
         connection.output.replied(start, None);
         if connection.output.pending() > SENT_EARLY {
-            self.send(token, clock::monotonic());
+            self.send_long(token);
         } else if !std::mem::replace(&mut connection.has_messages, true) {
             self.receivers.push(token);
         }

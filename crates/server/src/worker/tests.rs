@@ -55,7 +55,9 @@ fn a_slow_reader_stays_until_it_reads_nothing() {
     connections.slab[0].output.replied(0, None);
     let mut is_closed_at = |now| {
         connections.slab[0].writable = true;
-        connections.send(0, now);
+        while connections.slab[0].writable {
+            connections.send(0, now);
+        }
         connections.slab[0].blocked_on = BlockedOn::Output;
         connections.check(now);
         connections.slab[0].ended
@@ -68,6 +70,29 @@ fn a_slow_reader_stays_until_it_reads_nothing() {
     assert!(!is_closed_at(limit * 4));
     assert!(!is_closed_at(limit * 5 - TICK));
     assert!(is_closed_at(limit * 5));
+}
+
+/// Only turns are timed. The rest of a round sends to any number of connections.
+#[test]
+#[cfg(target_os = "linux")] // Its sockets take more than `SENT_EARLY` at once.
+fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
+    let server = server();
+    let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
+    let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
+    let (mut client, socket) = mio::net::UnixStream::pair().unwrap();
+    let mut received = || {
+        let mut bytes = Vec::new();
+        client.read_to_end(&mut bytes).unwrap_err();
+        bytes.len()
+    };
+    worker.connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+    worker.connections.slab[0].output.append(vec![b'x'; 8 << 20]);
+    worker.connections.slab[0].output.replied(0, None);
+
+    worker.connections.send(0, Duration::ZERO);
+    assert_eq!(received(), SENT_EARLY);
+    assert_eq!(worker.serve_some(Weight::Heavy, Duration::ZERO), [0]);
+    assert!(received() > SENT_EARLY);
 }
 
 /// What was logged.
