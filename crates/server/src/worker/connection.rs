@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_connections::clients::{Client, Origin};
 use aryavarth_connections::net::Output;
 use aryavarth_connections::net::socket::{ShortRead, Socket};
@@ -26,6 +27,11 @@ pub(super) const READ: usize = 64 << 10;
 const UNKNOWN_READ: usize = 4 << 10;
 /// How long a client whose reply was cut may read none of its earlier replies.
 const LAST_REPLIES: Duration = Duration::from_secs(2);
+/// Bytes of one write to a socket. If the kernel must wait for memory, a megabyte can take 17 ms.
+const WRITE: usize = 256 << 10;
+/// Time after which a long output waits for the next turn. With less, a client that reads fast would get its
+/// replies more slowly than its turns produce them.
+const MAX_FLUSH_TIME: Duration = Duration::from_millis(3);
 /// Bytes of unsent output below which more of a snapshot is appended.
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum number of bytes that are kept for a client that has not logged in.
@@ -279,15 +285,16 @@ impl Connection {
         }
     }
 
-    /// Sends up to `most` bytes of replies, as far as the socket accepts them.
-    pub fn flush(&mut self, most: usize) {
+    /// Sends up to `most` bytes of replies, as far as the socket accepts them within [`MAX_FLUSH_TIME`] from `now`.
+    pub fn flush(&mut self, most: usize, now: Duration) {
         let mut left = most;
-        while left > 0 {
+        let has_time = || clock::monotonic().saturating_sub(now) < MAX_FLUSH_TIME;
+        while left > 0 && (most - left < WRITE || has_time()) {
             let bytes = self.output.ready();
             if bytes.is_empty() {
                 break;
             }
-            match self.socket.write(&bytes[..bytes.len().min(left)]) {
+            match self.socket.write(&bytes[..bytes.len().min(left).min(WRITE)]) {
                 Ok(sent) => {
                     self.output.sent(sent);
                     left -= sent;

@@ -152,7 +152,7 @@ impl Connections {
         connection.refill();
         if connection.may_send() {
             let before = connection.output.pending();
-            connection.flush(most);
+            connection.flush(most, now);
             let sent = before.saturating_sub(connection.output.pending());
             if sent > 0 {
                 // A client that receives a large reply is not idle.
