@@ -11,7 +11,13 @@ def main():
     for strategy in ("moving-window", "fixed-window", "sliding-window-counter"):
         app = Flask(strategy)
         limiter = Limiter(
-            lambda: "client", app=app, storage_uri=URL, strategy=strategy, headers_enabled=True, key_prefix=strategy
+            lambda: "client",
+            app=app,
+            storage_uri=URL,
+            storage_options={"key_prefix": "{limits}"},
+            strategy=strategy,
+            headers_enabled=True,
+            key_prefix=strategy,
         )
 
         @app.route("/")
@@ -33,3 +39,4 @@ def main():
         time.sleep(6.1 if strategy == "sliding-window-counter" else 3.1)
         same(c.get("/").status_code, 200, strategy + " after the window")
         limiter.reset()
+        same(c.get("/day").headers["X-RateLimit-Remaining"], "9", strategy + " after a reset")
