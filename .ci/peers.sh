@@ -158,15 +158,21 @@ all_applications() {
     run_applications
 }
 
+# A node forwards the commands of a pipeline one by one. On a busy machine, unoptimised ones need minutes for 1,000 jobs.
+run_applications_in_a_cluster() {
+    build_optimised
+    PROGRAMS=$TARGET/release run_applications --cluster "$@"
+}
+
 applications_in_a_cluster() {
     need_languages
-    run_applications --cluster
+    run_applications_in_a_cluster
 }
 
 applications_with_kills() {
     need_languages
     run_applications --kill
-    run_applications --kill --cluster
+    run_applications_in_a_cluster --kill
 }
 
 applications_through_sentinel() {
