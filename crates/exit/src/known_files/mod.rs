@@ -155,6 +155,11 @@ impl KnownFiles {
         self.entry(file).map(|entry| entry.relation)
     }
 
+    /// Whether the store has written the file, or sent it to a client.
+    pub fn is_earlier_state(&self, file: &Path) -> bool {
+        matches!(self.relation(file), Some(Relation::Written | Relation::Sent))
+    }
+
     /// Whether a known file was written again, or replaced by a copy.
     pub fn is_rewritten(&self, file: &Path) -> bool {
         let stamps = Stamp::of(file).zip(self.entry(file).and_then(|entry| entry.stamp));
@@ -241,6 +246,12 @@ impl KnownFiles {
 
     pub fn forget_transfer(&mut self) {
         self.list.transfer = None;
+    }
+
+    /// Forgets a transfer whose file was due before this second since 1970. `mv` and `cp -p` keep the time
+    /// of a backup, so it would otherwise count as written by the client, however late it is put back.
+    pub fn forget_transfer_before(&mut self, second: u64) {
+        self.list.transfer.take_if(|transfer| transfer.until < second);
     }
 
     pub fn names(&self) -> &[FileNames] {

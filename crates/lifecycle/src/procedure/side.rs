@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use aryavarth_resp::Value;
 
@@ -18,6 +20,9 @@ use crate::process::{self, Server};
 /// The start of each `redis.conf`. These make Redis quick, and its files independent of timing.
 const SETTINGS: &str =
     "hz 100\nrepl-diskless-sync-delay 0\nappendfsync always\nshutdown-timeout 50\n";
+/// For so long after a transfer, its client may still write the file. After a kill, a start cannot distinguish
+/// that file from a copy, and keeps the later writes.
+const FETCH_DELAY: Duration = Duration::from_millis(6100);
 /// Fields of `INFO` that are 0 when the files are complete.
 const PENDING_WORK: [&str; 4] = [
     "rdb_bgsave_in_progress",
@@ -61,12 +66,14 @@ pub struct Side {
     /// The real `redis-server`. Its tools are beside it.
     redis: PathBuf,
     instances: BTreeMap<String, Instance>,
+    last_fetch: Option<Instant>,
 }
 
 impl Side {
     pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<Side> {
         fs::create_dir_all(root)?;
-        Ok(Side { root: root.canonicalize()?, tested, redis, instances: BTreeMap::new() })
+        let root = root.canonicalize()?;
+        Ok(Side { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
     }
 
     pub fn path(&self, path: &Path) -> PathBuf {
@@ -228,6 +235,7 @@ impl Side {
                 let path = self.path(path);
                 files::create_parent(&path)?;
                 self.tool("redis-cli", &["-p", &port.to_string(), "--rdb"], &path)?;
+                self.last_fetch = Some(Instant::now());
             }
             Control::Failover => {
                 let ports: Vec<u16> = self.running().map(|(_, it)| it.server.port).collect();
@@ -286,7 +294,12 @@ impl Side {
 
     fn change_files(&self, change: &FileChange) -> Result<Outcome> {
         match change {
-            FileChange::Copy(from, to) => files::copy(&self.path(from), &self.path(to))?,
+            FileChange::Copy(from, to) => {
+                if let Some(fetch) = self.last_fetch {
+                    thread::sleep(FETCH_DELAY.saturating_sub(fetch.elapsed()));
+                }
+                files::copy(&self.path(from), &self.path(to))?;
+            }
             FileChange::Move(from, to) => files::rename(&self.path(from), &self.path(to))?,
             FileChange::Remove(path) => files::remove(&self.path(path))?,
             FileChange::Cut(path, bytes) => files::cut(&self.path(path), *bytes)?,

@@ -298,7 +298,8 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
     {
         tracing::warn!(%error, "files of Redis not noted: the next start may ask to move them away");
     }
-    let is_only_file = files == [dump.clone()] && own_files::is_own(config, &dump);
+    let is_only_file = files == [dump.clone()]
+        && KnownFiles::read(&config.dir).is_ok_and(|known| known.is_earlier_state(&dump));
     if is_only_file && config.cluster == Switch::No {
         tracing::info!(
             file = %dump.display(),

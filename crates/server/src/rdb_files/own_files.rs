@@ -88,8 +88,7 @@ pub(super) fn update_list(
 pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
     update_list(config, |known| {
         known.note_if_sent(target)?;
-        let is_own = matches!(known.relation(target), Some(Relation::Written | Relation::Sent));
-        if target.is_file() && has_data(target) && !is_own {
+        if target.is_file() && has_data(target) && !known.is_earlier_state(target) {
             keep(config, &[target.to_owned()])?;
         }
         known.rename(written, target)

@@ -3,8 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::BufReader;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
+use aryavarth_exit::known_files::KnownFiles;
+use aryavarth_exit::rdb_header::Header;
 use aryavarth_settings::{RedisArguments, Sources};
 use aryavarth_testkit::{TestServer, eventually};
 use redis::Commands;
@@ -124,7 +128,11 @@ fn a_file_that_is_put_back_beside_unsaved_writes_is_loaded_and_the_store_is_kept
 fn the_last_file_replaces_later_writes_only_if_it_was_put_back_for_a_redis() {
     let directory = directory(&[]);
     let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
-    let server = TestServer::new().with_port().set("dir", path.display()).start();
+    let server = TestServer::new()
+        .with_port()
+        .set("dir", path.display())
+        .set("enable-protected-configs", "yes")
+        .start();
     let url = format!("redis://127.0.0.1:{}/", server.port());
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     redis::pipe().set("a", 1).cmd("SAVE").set("b", 1).exec(&mut client).unwrap();
@@ -224,6 +232,46 @@ fn a_file_that_a_client_has_received_is_a_backup_only_if_it_comes_later() {
         }
         assert_eq!(serve(path, &[], &[]), if is_put_back { "a" } else { "a b" });
         assert_eq!(path.join("redis-originals").exists(), is_put_back);
+    }
+}
+
+#[test]
+fn a_fetched_file_that_is_moved_back_after_a_kill_is_loaded_unless_its_transfer_has_just_ended() {
+    for is_old in [true, false] {
+        let directory = directory(&[]);
+        let (path, backup) = (directory.path(), directory.path().join("backup"));
+        let start = || {
+            TestServer::new()
+                .with_port()
+                .set("dir", path.display())
+                .set("enable-protected-configs", "yes")
+                .start()
+        };
+        let server = start();
+        let connect = || BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
+        let (mut client, mut receiver) = (connect(), connect());
+        assert_eq!(ask(&mut client, "SET a 1"), "+OK");
+        assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
+        fs::write(&backup, receive_snapshot(&mut receiver, "SYNC")).unwrap();
+        if is_old {
+            fs::File::open(&backup).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            let mut known = KnownFiles::read(path).unwrap();
+            known.note_transfer(Header::of(&backup), 5);
+            known.write().unwrap();
+        }
+        // A new name refreshes the list, as each minute does.
+        for line in ["SET b 1", "CONFIG SET dbfilename other.rdb", "CONFIG SET dbfilename dump.rdb"]
+        {
+            assert_eq!(ask(&mut client, line), "+OK");
+        }
+        server.kill();
+        fs::rename(&backup, path.join("dump.rdb")).unwrap();
+        if !is_old {
+            let server = start();
+            eventually("the advice", || server.log().text().contains("RDB file not loaded"));
+            server.kill();
+        }
+        assert_eq!(serve(path, &[], &[]), if is_old { "a" } else { "a b" });
     }
 }
 
