@@ -41,6 +41,9 @@ pub enum Error {
     /// The store failed, so the group has stopped on this node. Repair the disk and restart the node.
     #[error("the shard's replica on this node has stopped: {cause}")]
     Fenced { cause: String },
+    /// The group has stopped on this node. Reopen it once the disk has space.
+    #[error("the shard's replica on this node has stopped: disk full")]
+    StoppedByFullDisk,
     /// The group was stopped, or the node is shutting down.
     #[error("the shard's replica on this node was stopped")]
     Stopped,

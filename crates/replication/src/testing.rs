@@ -58,6 +58,10 @@ impl SimStore {
         self.disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
     }
 
+    pub fn fill_disk(&self) {
+        self.disk.fill();
+    }
+
     pub fn syncs(&self) -> usize {
         self.disk.trace().iter().filter(|call| call.kind == CallKind::Sync).count()
     }

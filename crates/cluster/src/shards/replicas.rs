@@ -202,9 +202,12 @@ impl ReplicaMaintainer {
     /// Reopens a group that has stopped, if the reason may be gone: the disk was full, and has
     /// space now.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
+        // A disk can have space for removes, but not for the next entries. Such a stop is no
+        // relapse: the replica must continue as soon as there is space.
+        let was_disk_full = self.service.node.group(shard)?.is_stopped_by_full_disk();
         if self.service.health.end_if_failed() == Liveness::Ending
             || !self.service.health.has_disk_space()
-            || !self.relapses.may_reopen(shard)
+            || !(was_disk_full || self.relapses.may_reopen(shard))
         {
             return Ok(());
         }

@@ -5,7 +5,6 @@
 //! - The lease and the leadership are published before the lock is released. So they have changed
 //!   before any other node can learn of the change.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -344,9 +343,12 @@ impl Replica {
     }
 
     /// Stops the replica because its store has failed.
-    pub fn fail(self: &Arc<Self>, cause: &dyn Display) {
+    pub fn fail(self: &Arc<Self>, cause: &Error) {
         tracing::debug!(shard = %self.shard, "replica stopped: {cause}");
-        self.halt(Error::Fenced { cause: cause.to_string() });
+        self.halt(match cause {
+            Error::Store(aryavarth::Error::DiskFull { .. }) => Error::StoppedByFullDisk,
+            _ => Error::Fenced { cause: cause.to_string() },
+        });
     }
 
     /// Stops the replica. Proposals without an answer have an unknown outcome. Its tasks end soon.

@@ -193,7 +193,7 @@ impl Writer {
             let Some(replica) = replica.upgrade() else { return };
             match outcome {
                 Ok(()) => _ = replica.step(|state| state.raft.synced(count)),
-                Err(error) => replica.fail(error),
+                Err(error) => replica.fail(&Error::Store(error.clone())),
             }
         });
     }

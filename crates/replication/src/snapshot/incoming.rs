@@ -194,7 +194,7 @@ async fn install_snapshot(
         Ok(true) => {
             let finished = runtime::blocking(move || install.finish(base, &config)).await;
             if let Err(error) = finished.unwrap_or(Err(aryavarth::Error::Closed)) {
-                replica.fail(&error);
+                replica.fail(&error.clone().into());
                 return Err(error.into());
             }
             replica.cache.clear();

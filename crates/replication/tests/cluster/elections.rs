@@ -309,10 +309,27 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     assert!(error.is_outcome_unknown(), "{error}");
     eventually(|| failing.node().failure()).await.expect("the failure is known");
     eventually(|| (role(&failing) == Role::Stopped).then_some(())).await.expect("it stops");
+    assert!(!failing.group().is_stopped_by_full_disk());
     let refused = failing.group().propose(batch("k", "3"), Basis::Anything).await;
     assert!(refused.is_err());
     cluster.put("after", "1").await;
     assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_reports_that_a_full_disk_stopped_it() {
+    let cluster = Cluster::start(1).await;
+    cluster.put("k", "1").await;
+    let process = &cluster.processes[0];
+    process.store.fill_disk();
+    let (group, value) = (process.group(), "x".repeat(200));
+    for key in 0..10_000 {
+        if group.propose(batch(&key.to_string(), &value), Basis::Anything).await.is_err() {
+            break;
+        }
+    }
+    assert_eq!(role(process), Role::Stopped);
+    assert!(group.is_stopped_by_full_disk());
 }
 
 #[tokio::test(start_paused = true)]

@@ -129,6 +129,11 @@ impl Group {
         self.0.state().delays.expect_own_stop();
     }
 
+    /// Whether this replica has stopped because a write found the disk full.
+    pub fn is_stopped_by_full_disk(&self) -> bool {
+        matches!(self.0.state().stopped, Some(crate::Error::StoppedByFullDisk))
+    }
+
     /// Whether this node leads and can answer reads.
     pub fn is_leader(&self) -> bool {
         self.0.state().is_ready()
