@@ -70,7 +70,7 @@ use mio::{Events, Poll, Token};
 
 use self::accept::Acceptor;
 use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
-use self::connections::{Connections, SENT_EARLY};
+use self::connections::Connections;
 use self::deliver::Deliveries;
 use self::ready::Weight;
 use self::requests::evaluate;
@@ -316,7 +316,7 @@ impl Worker {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             connection.listed = false;
             let received = self.serve(token, now);
-            if self.connections.slab.get(token).is_some_and(|c| c.output.pending() > SENT_EARLY) {
+            if self.connections.slab.get(token).is_some_and(Connection::has_long_output) {
                 self.connections.send_long(token);
             }
             let ended = clock::monotonic();

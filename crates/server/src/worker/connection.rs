@@ -14,7 +14,7 @@ use aryavarth_resp::Decoder;
 use aryavarth_settings::{Hot, OutputLimit};
 
 use super::deliver::{HeldInvalidations, HeldMessages};
-use super::ready::RecentTurns;
+use super::ready::{RecentTurns, Weight};
 use crate::dispatch::Obstacle;
 use crate::jobs::PreparedJob;
 
@@ -29,8 +29,9 @@ const UNKNOWN_READ: usize = 4 << 10;
 const LAST_REPLIES: Duration = Duration::from_secs(2);
 /// Bytes of one write to a socket. If the kernel must wait for memory, a megabyte can take 17 ms.
 const WRITE: usize = 256 << 10;
-/// Time after which a long output waits for the next turn. With less, a client that reads fast would get its
-/// replies more slowly than its turns produce them.
+/// Bytes of unsent output above which a connection does not wait for the end of the round.
+pub(super) const SENT_EARLY: usize = 64 << 10;
+/// Time after which a long output waits for the next turn.
 const MAX_FLUSH_TIME: Duration = Duration::from_millis(3);
 /// Bytes of unsent output below which more of a snapshot is appended.
 const REFILLED_BELOW: usize = 128 << 10;
@@ -283,6 +284,15 @@ impl Connection {
             self.output.append(piece);
             self.output.replied(start, None);
         }
+    }
+
+    pub fn has_long_output(&self) -> bool {
+        self.output.pending() > SENT_EARLY
+    }
+
+    /// The queue for its next turn. One long message makes that turn long for all its subscribers at once.
+    pub fn weight(&self) -> Weight {
+        if self.has_long_output() { Weight::Heavy } else { self.recent_turns.weight() }
     }
 
     /// Sends up to `most` bytes of replies, as far as the socket accepts them within [`MAX_FLUSH_TIME`] from `now`.

@@ -15,15 +15,13 @@ use mio::event::Event;
 use slab::Slab;
 
 use super::STEP;
-use super::connection::{BlockedOn, Connection};
+use super::connection::{BlockedOn, Connection, SENT_EARLY};
 use super::deliver::release_messages;
 use super::ready::Ready;
 use super::requests::pause_above;
 use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
 
-/// Bytes of unsent output above which a connection does not wait for the end of the round.
-pub(super) const SENT_EARLY: usize = 64 << 10;
 /// Bytes of a long output that are sent at once, about a millisecond's worth.
 const SENT_AT_ONCE: usize = 4 << 20;
 
@@ -71,7 +69,7 @@ impl Connections {
     pub fn list(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         if !std::mem::replace(&mut connection.listed, true) {
-            self.ready.queue(connection.recent_turns.weight()).push(token);
+            self.ready.queue(connection.weight()).push(token);
         }
     }
 
@@ -131,7 +129,7 @@ impl Connections {
         self.send_up_to(SENT_EARLY, token, now);
     }
 
-    /// Sends a long output. That can take a [`STEP`], so the caller must look at the clock afterwards.
+    /// Sends a long output. That can take milliseconds, so the caller must look at the clock afterwards.
     pub fn send_long(&mut self, token: usize) {
         self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
     }
@@ -235,7 +233,7 @@ impl Connections {
             return;
         }
         connection.output.replied(start, None);
-        if connection.output.pending() > SENT_EARLY {
+        if connection.has_long_output() {
             self.send_long(token);
         } else if !std::mem::replace(&mut connection.has_messages, true) {
             self.receivers.push(token);

@@ -16,8 +16,8 @@ use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
 use super::STEP;
-use super::connection::{BlockedOn, Connection};
-use super::connections::{Connections, SENT_EARLY, note_output_limit};
+use super::connection::{BlockedOn, Connection, SENT_EARLY};
+use super::connections::{Connections, note_output_limit};
 use super::requests::MAX_UNSENT;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which

@@ -25,7 +25,7 @@ const LEFT_FOR_EACH_NEW: usize = 4;
 pub(super) enum Weight {
     /// Its last turns were short.
     Light,
-    /// Its last turns were long, or it has had none.
+    /// Its last turns were long, it has had none, or it has a long output to send.
     Heavy,
 }
 

@@ -14,6 +14,7 @@ use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::tls::{self, Tls};
 use aryavarth_settings::{Config, Sources};
 
+use super::connection::SENT_EARLY;
 use super::*;
 use crate::startup::assemble;
 
@@ -93,6 +94,22 @@ fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
     assert_eq!(received(), SENT_EARLY);
     assert_eq!(worker.serve_some(Weight::Heavy, Duration::ZERO), [0]);
     assert!(received() > SENT_EARLY);
+}
+
+#[test]
+fn a_long_message_takes_its_receiver_out_of_the_queue_of_short_turns() {
+    let server = server();
+    let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
+    let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
+    let (_client, socket) = mio::net::UnixStream::pair().unwrap();
+    worker.connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+    worker.serve_some(Weight::Heavy, Duration::ZERO);
+    for (bytes, weight) in [(100, Weight::Light), (8 << 20, Weight::Heavy)] {
+        worker.connections.slab[0].recent_turns.add(Duration::ZERO);
+        worker.connections.append(0, |_, it| it.output.append(vec![b'x'; bytes]));
+        worker.connections.list(0);
+        assert_eq!(worker.serve_some(weight, Duration::ZERO), [0]);
+    }
 }
 
 /// What was logged.
