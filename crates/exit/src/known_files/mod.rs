@@ -61,6 +61,9 @@ struct Entry {
     /// The file may not have this name yet.
     #[serde(default)]
     is_pending: bool,
+    /// The file was sent, but an operator may have put it here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_be_backup: bool,
 }
 
 /// The RDB file that a client has asked for last.
@@ -69,6 +72,9 @@ struct Transfer {
     mark: String,
     /// Seconds since 1970. A file that was written later is a copy.
     until: u64,
+    /// The server has looked for the file well after `until`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_expired: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -160,6 +166,11 @@ impl KnownFiles {
         matches!(self.relation(file), Some(Relation::Written | Relation::Sent))
     }
 
+    /// Whether a save may replace the file without keeping it.
+    pub fn may_overwrite(&self, file: &Path) -> bool {
+        self.is_earlier_state(file) && self.entry(file).is_some_and(|entry| !entry.may_be_backup)
+    }
+
     /// Whether a known file was written again, or replaced by a copy.
     pub fn is_rewritten(&self, file: &Path) -> bool {
         let stamps = Stamp::of(file).zip(self.entry(file).and_then(|entry| entry.stamp));
@@ -204,7 +215,8 @@ impl KnownFiles {
         let (fingerprint, is_pending) = (fingerprint(present)?, file != present);
         let stamp = if is_pending { None } else { Stamp::of(file) };
         self.list.entries.retain(|it| it.name != name || it.fingerprint != fingerprint);
-        self.list.entries.push(Entry { name, fingerprint, relation, stamp, is_pending });
+        let entry = Entry { name, fingerprint, relation, stamp, is_pending, may_be_backup: false };
+        self.list.entries.push(entry);
         Ok(())
     }
 
@@ -231,27 +243,43 @@ impl KnownFiles {
 
     /// Notes that a client receives a file, and may write it until this second since 1970.
     pub fn note_transfer(&mut self, header: Header, until: u64) {
-        self.list.transfer = Some(Transfer { mark: header.setting().1, until });
+        self.list.transfer = Some(Transfer { mark: header.setting().1, until, is_expired: false });
     }
 
     /// Adds `file` if the client of the last transfer has written it.
     pub fn note_if_sent(&mut self, file: &Path) -> io::Result<()> {
-        let Some(Transfer { mark, until }) = &self.list.transfer else { return Ok(()) };
+        let is_late = self.list.transfer.as_ref().is_some_and(|transfer| transfer.is_expired);
+        self.add_if_sent(file, is_late)
+    }
+
+    /// The same at a start, which ignores an expired transfer: `mv` and `cp -p` keep the time of a
+    /// backup, so it would count as written by the client, however late it is put back.
+    pub fn note_if_just_sent(&mut self, file: &Path) -> io::Result<()> {
+        self.list.transfer.take_if(|transfer| transfer.is_expired);
+        self.add_if_sent(file, true)
+    }
+
+    fn add_if_sent(&mut self, file: &Path, may_be_backup: bool) -> io::Result<()> {
+        let Some(Transfer { mark, until, .. }) = &self.list.transfer else { return Ok(()) };
         let is_in_time = fs::metadata(file).is_ok_and(|it| it.mtime().cast_unsigned() <= *until);
-        match is_in_time && Header::of(file).setting().1 == *mark {
-            true => self.note(file, Relation::Sent),
-            false => Ok(()),
+        if is_in_time && Header::of(file).setting().1 == *mark && self.relation(file).is_none() {
+            self.add(file, file, Relation::Sent)?;
+            if let Some(added) = self.list.entries.last_mut() {
+                added.may_be_backup = may_be_backup;
+            }
         }
+        Ok(())
     }
 
     pub fn forget_transfer(&mut self) {
         self.list.transfer = None;
     }
 
-    /// Forgets a transfer whose file was due before this second since 1970. `mv` and `cp -p` keep the time
-    /// of a backup, so it would otherwise count as written by the client, however late it is put back.
-    pub fn forget_transfer_before(&mut self, second: u64) {
-        self.list.transfer.take_if(|transfer| transfer.until < second);
+    /// Marks the transfer as expired if its file was due before this second since 1970.
+    pub fn expire_transfer_before(&mut self, second: u64) {
+        if let Some(transfer) = &mut self.list.transfer {
+            transfer.is_expired |= transfer.until < second;
+        }
     }
 
     pub fn names(&self) -> &[FileNames] {

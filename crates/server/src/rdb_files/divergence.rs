@@ -132,7 +132,7 @@ fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
             known.follow_rename(&file);
         }
     }
-    known.note_if_sent(&dump_path(config))
+    known.note_if_just_sent(&dump_path(config))
 }
 
 /// Whether a file is of the kind that `appendonly` chooses.
@@ -275,6 +275,7 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
         _ if !loaded.is_empty() => (*file == dump) == loaded.contains(&dump),
         choice => is_chosen(config, choice, file),
     };
+    let mut is_earlier_state = false;
     let noted = own_files::update_list(config, |known| {
         recognise(config, known)?;
         known.forget_transfer();
@@ -290,6 +291,7 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
                 .note(file, if is_superseded { Relation::Superseded } else { Relation::Ignored })?;
         }
         known.refresh();
+        is_earlier_state = known.is_earlier_state(&dump);
         Ok(())
     });
     let seen = config.dir.join(SEEN);
@@ -298,14 +300,13 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
     {
         tracing::warn!(%error, "files of Redis not noted: the next start may ask to move them away");
     }
-    let is_only_file = files == [dump.clone()]
-        && KnownFiles::read(&config.dir).is_ok_and(|known| known.is_earlier_state(&dump));
-    if is_only_file && config.cluster == Switch::No {
+    if is_earlier_state && is_chosen(&dump) && config.cluster == Switch::No {
         tracing::info!(
             file = %dump.display(),
             store = %config.dir.join(SEGMENTS).display(),
             "RDB file not loaded: the store may have later writes; to go back to the file, stop the \
-             server and move the store to another directory"
+             server with SHUTDOWN NOSAVE, and move the store and any append-only files to another \
+             directory"
         );
     }
 }

@@ -88,7 +88,7 @@ pub(super) fn update_list(
 pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
     update_list(config, |known| {
         known.note_if_sent(target)?;
-        if target.is_file() && has_data(target) && !known.is_earlier_state(target) {
+        if target.is_file() && has_data(target) && !known.may_overwrite(target) {
             keep(config, &[target.to_owned()])?;
         }
         known.rename(written, target)

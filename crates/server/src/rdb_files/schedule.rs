@@ -117,7 +117,7 @@ pub(crate) fn refresh_list(server: &Server) {
     let refreshed = own_files::update_list(&config, |known| {
         known.continue_with(instances::names(&config));
         known.note_if_sent(&dump_path(&config))?;
-        known.forget_transfer_before(clock::wall().saturating_sub(REFRESH_INTERVAL).as_secs());
+        known.expire_transfer_before(clock::wall().saturating_sub(REFRESH_INTERVAL).as_secs());
         known.refresh();
         Ok(())
     });

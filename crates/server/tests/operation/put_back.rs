@@ -128,11 +128,7 @@ fn a_file_that_is_put_back_beside_unsaved_writes_is_loaded_and_the_store_is_kept
 fn the_last_file_replaces_later_writes_only_if_it_was_put_back_for_a_redis() {
     let directory = directory(&[]);
     let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
-    let server = TestServer::new()
-        .with_port()
-        .set("dir", path.display())
-        .set("enable-protected-configs", "yes")
-        .start();
+    let server = TestServer::new().with_port().set("dir", path.display()).start();
     let url = format!("redis://127.0.0.1:{}/", server.port());
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     redis::pipe().set("a", 1).cmd("SAVE").set("b", 1).exec(&mut client).unwrap();
@@ -235,43 +231,71 @@ fn a_file_that_a_client_has_received_is_a_backup_only_if_it_comes_later() {
     }
 }
 
+fn refresh_list(server: &TestServer) {
+    let mut client = BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
+    // A new name refreshes the list, as each minute does.
+    for line in ["CONFIG SET dbfilename other.rdb", "CONFIG SET dbfilename dump.rdb"] {
+        assert_eq!(ask(&mut client, line), "+OK");
+    }
+}
+
+/// Starts a server, writes `a`, fetches the file `backup`, and writes `b`.
+fn fetch_between_writes(path: &Path, is_old: bool) -> (TestServer, Vec<u8>) {
+    let server = TestServer::new()
+        .with_port()
+        .set("dir", path.display())
+        .set("enable-protected-configs", "yes")
+        .start();
+    let connect = || BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
+    let (mut client, mut receiver) = (connect(), connect());
+    assert_eq!(ask(&mut client, "SET a 1"), "+OK");
+    assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
+    let (backup, fetched) = (path.join("backup"), receive_snapshot(&mut receiver, "SYNC"));
+    fs::write(&backup, &fetched).unwrap();
+    if is_old {
+        fs::File::open(&backup).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let mut known = KnownFiles::read(path).unwrap();
+        known.note_transfer(Header::of(&backup), 5);
+        known.write().unwrap();
+    }
+    assert_eq!(ask(&mut client, "SET b 1"), "+OK");
+    refresh_list(&server);
+    (server, fetched)
+}
+
 #[test]
 fn a_fetched_file_that_is_moved_back_after_a_kill_is_loaded_unless_its_transfer_has_just_ended() {
     for is_old in [true, false] {
         let directory = directory(&[]);
-        let (path, backup) = (directory.path(), directory.path().join("backup"));
-        let start = || {
-            TestServer::new()
-                .with_port()
-                .set("dir", path.display())
-                .set("enable-protected-configs", "yes")
-                .start()
-        };
-        let server = start();
-        let connect = || BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
-        let (mut client, mut receiver) = (connect(), connect());
-        assert_eq!(ask(&mut client, "SET a 1"), "+OK");
-        assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
-        fs::write(&backup, receive_snapshot(&mut receiver, "SYNC")).unwrap();
-        if is_old {
-            fs::File::open(&backup).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-            let mut known = KnownFiles::read(path).unwrap();
-            known.note_transfer(Header::of(&backup), 5);
-            known.write().unwrap();
-        }
-        // A new name refreshes the list, as each minute does.
-        for line in ["SET b 1", "CONFIG SET dbfilename other.rdb", "CONFIG SET dbfilename dump.rdb"]
-        {
-            assert_eq!(ask(&mut client, line), "+OK");
-        }
+        let path = directory.path();
+        let (server, fetched) = fetch_between_writes(path, is_old);
         server.kill();
-        fs::rename(&backup, path.join("dump.rdb")).unwrap();
+        fs::rename(path.join("backup"), path.join("dump.rdb")).unwrap();
         if !is_old {
-            let server = start();
-            eventually("the advice", || server.log().text().contains("RDB file not loaded"));
+            let server = TestServer::new().set("dir", path.display()).start();
+            eventually("the advice", || server.log().text().contains(NOSAVE));
             server.kill();
         }
-        assert_eq!(serve(path, &[], &[]), if is_old { "a" } else { "a b" });
+        assert_eq!(serve(path, &[], &["SAVE"]), if is_old { "a" } else { "a b" });
+        assert_eq!(Vec::from_iter(files(&path.join("redis-originals")).into_values()), [fetched]);
+    }
+}
+
+#[test]
+fn a_fetched_file_that_is_moved_in_while_the_server_runs_replaces_no_writes() {
+    for is_killed in [true, false] {
+        let directory = directory(&[]);
+        let path = directory.path();
+        let (server, fetched) = fetch_between_writes(path, true);
+        fs::rename(path.join("backup"), path.join("dump.rdb")).unwrap();
+        if is_killed {
+            refresh_list(&server);
+            server.kill();
+        } else {
+            assert_eq!(server.terminate(), Some(0));
+        }
+        assert_eq!(serve(path, &[], &["SAVE"]), "a b");
+        assert_eq!(Vec::from_iter(files(&path.join("redis-originals")).into_values()), [fetched]);
     }
 }
 
