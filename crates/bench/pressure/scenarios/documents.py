@@ -29,6 +29,10 @@ def pipelines(items):
     return iter(lambda: list(itertools.islice(items, PIPELINE)), [])
 
 
+def change(name, document):
+    return ["HSET", name, *document.fields()] if document else ["DEL", name]
+
+
 class Documents:
     def __init__(self, run):
         self.run, self.options, self.ready = run, run.options, list(run.nodes)
@@ -41,15 +45,32 @@ class Documents:
         found_replicated_server(run)
         leader_of(run).ask(" ".join(CREATE), f"SET {COUNTER} 0")
         run.note("fill")
-        for commands in pipelines(self.model.fill()):
-            self.loader.ask(*commands)
-        self.loader.close()
+        self.load(self.model.fill())
         # From now on, the cluster chooses its leader.
         administer(run, run.nodes[0], "cluster", "rebalance")
         await_health(run, run.nodes[0], self.options.timeout)
         for node in run.nodes:
             await_readiness(node, self.options.timeout)
         run.note("filled", f"{self.model.documents:,} documents in {time.monotonic() - start:.0f} s")
+
+    def rewrite_all(self):
+        """Afterwards, store and index have their usual share of stale data, and the number of documents is constant."""
+        model = self.model
+
+        def commands():
+            for _ in range(model.documents):
+                name, _, new = model.begin_write()
+                model.acknowledged += 1
+                yield change(name, new)
+            yield "SET", COUNTER, model.acknowledged
+
+        self.load(commands())
+        self.run.note("rewritten")
+
+    def load(self, commands):
+        for pipeline in pipelines(commands):
+            self.loader.ask(*pipeline)
+        self.loader.close()
 
     @contextlib.contextmanager
     def in_use(self):
@@ -59,7 +80,7 @@ class Documents:
     def write(self):
         name, old, new = self.model.begin_write()
         count = self.model.acknowledged + 1
-        self.writer.ask(["MULTI"], ["HSET", name, *new.fields()] if new else ["DEL", name], ["SET", COUNTER, count], ["EXEC"])
+        self.writer.ask(["MULTI"], change(name, new), ["SET", COUNTER, count], ["EXEC"])
         self.model.acknowledged = count
         # Few writes change the total of a probe, so some are searched for. A step of ten would miss the deletions.
         if count % 11 == 0:

@@ -124,6 +124,7 @@ def scenario(run):
     served = documents.Documents(run)
     with monitored(run, served):
         served.fill()
+        served.rewrite_all()
         with Jobs(run) as jobs:
             events = Events(run, served, jobs)
             levels = Levels(events.survivor)
