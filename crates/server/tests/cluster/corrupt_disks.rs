@@ -238,7 +238,15 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
     let mut cluster =
         TestCluster::plan(3, 1).timeouts(Timeouts::Medium).with(&["--scrub-period", "1s"]).begun();
     corrupt_a_field_on_each_node(&cluster);
-    (0..3).for_each(|node| cluster.await_log(node, "corrupt record repaired", 1));
+    for node in 0..3 {
+        let has_logged = |text: &str| cluster.count_in_log(node, text) > 0;
+        // A comparison of the replicas may rewrite the record before the scrub finds it.
+        // The node then only quarantines the old place.
+        eventually(&format!("node {node} does not repair its record"), || {
+            has_logged("corrupt record repaired")
+                || (has_logged("corrupt place quarantined") && !has_logged("corrupt record found"))
+        });
+    }
     forge(&mut cluster, 1, 7);
     cluster.await_log(1, "no more until all its records are compared", 1);
     cluster.await_log(1, "as the other replicas again", 1);

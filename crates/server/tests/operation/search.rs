@@ -84,8 +84,8 @@ fn a_restart_uses_the_saved_graph() {
     assert!(is_linked(&mut server.client()));
 }
 
-/// The longest backlog of an index while a client writes documents of so many words, as fast as it may.
-fn longest_backlog(documents: usize, words: usize) -> usize {
+/// The backlogs of an index while a client writes documents of so many words, as fast as it may.
+fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
     let server = TestServer::new().set("durability", "os").start();
     let client = &mut server.client();
     run(client, "FT.CREATE i SCHEMA t TEXT");
@@ -96,20 +96,23 @@ fn longest_backlog(documents: usize, words: usize) -> usize {
         write(client, (first..first + pipeline).map(|key| format!("HSET {key} t {text}")));
         status(client, "pending")
     });
-    backlogs.max().unwrap()
+    backlogs.collect()
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn writers_wait_for_an_index_that_is_behind() {
-    let backlog = longest_backlog(16_000, 200);
-    assert!(backlog < 8000, "{backlog}");
+    // Peaks have no bound: an index slows no writer while its thread sleeps or stalls.
+    let mut backlogs = sample_backlogs(100_000, 200);
+    backlogs.sort_unstable();
+    let median = backlogs[backlogs.len() / 2];
+    assert!(median < 8000, "{median}");
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn writers_of_large_documents_wait_sooner() {
-    let backlog = longest_backlog(3000, 10_000);
+    let backlog = sample_backlogs(3000, 10_000).into_iter().max().unwrap();
     assert!(backlog < 1500, "{backlog}");
 }
 
