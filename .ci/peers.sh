@@ -158,7 +158,7 @@ all_applications() {
     run_applications
 }
 
-# A node forwards the commands of a pipeline one by one. On a busy machine, unoptimised ones need minutes for 1,000 jobs.
+# On a busy machine, unoptimised nodes need minutes for 1,000 jobs.
 run_applications_in_a_cluster() {
     build_optimised
     PROGRAMS=$TARGET/release run_applications --cluster "$@"

@@ -67,6 +67,7 @@ planted_bugs() {
 
 # Unoptimised servers would take several times as long.
 long_tests() {
+    need_programs ss:iproute2
     build_optimised
     PROGRAMS=$TARGET/release marked_tests 'long;'
 }

@@ -32,6 +32,7 @@ fn received(leader: &mut Connection, peer: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "long; `.ci/run full` runs it, with `ss` of iproute2"]
 fn a_small_change_sends_at_most_a_kibibyte_to_a_follower() {
     let (cluster, sections) = (start(), sections());
     let [leader, follower, _] = roles(&cluster);
