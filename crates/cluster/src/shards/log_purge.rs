@@ -30,6 +30,7 @@ use aryavarth_replication::{
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
+use super::entry_ages::EntryAges;
 use super::missed_entries::{Allowance, CHEAP_FOR_NODE, Missed};
 use crate::context::NodeContext;
 use crate::idle_watch::IdleWatch;
@@ -111,6 +112,7 @@ pub(crate) struct LogPurger {
     node: Arc<Node>,
     usages: Arc<Mutex<Usages>>,
     receivers: SnapshotReceivers,
+    ages: EntryAges,
 }
 
 impl LogPurger {
@@ -126,6 +128,7 @@ impl LogPurger {
             node: Arc::clone(node),
             usages: Arc::clone(usages),
             receivers: SnapshotReceivers::default(),
+            ages: EntryAges::default(),
         }
     }
 
@@ -149,6 +152,10 @@ impl LogPurger {
         let allowance = Allowance::of(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
+        self.ages.advance(stats.bytes_appended, old, || {
+            let groups = self.node.groups().into_iter();
+            groups.filter_map(|it| Some((it.shard(), it.status().applied?.index))).collect()
+        });
         // With some margin: otherwise a little would be purged each time.
         let (old, nearly_old) = (
             self.context.store.entries_behind(old),
@@ -164,6 +171,7 @@ impl LogPurger {
         for group in self.node.groups() {
             let most = if group.shard() == META_GROUP { most.min(META_KEEP) } else { most };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
+            let old = old.max(self.ages.last_old(group.shard()));
             let status = group.status();
             let Some(goal) = goal(
                 &status,

@@ -28,6 +28,7 @@ mod following;
 mod full_and_slow_disks;
 mod growth;
 mod handovers;
+mod kept_entries;
 mod killed_and_frozen_nodes;
 mod large_entries;
 mod lasting_faults;

@@ -1,0 +1,28 @@
+//! The last entries of Raft logs keep their segments only for a while.
+
+use aryavarth_testkit::eventually;
+
+use crate::cost_table::execute;
+use crate::replicated::{connect, roles, start};
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn entries_of_the_idle_meta_group_do_not_keep_the_first_segment() {
+    let cluster = start();
+    let [leader, ..] = roles(&cluster);
+    let (client, folder) = (&mut connect(&cluster, leader), cluster.store(leader).join("segments"));
+    let disk_bytes = || -> u64 {
+        let files = std::fs::read_dir(&folder).unwrap();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+    };
+    let first = folder.join("0000000001.seg");
+    assert!(first.exists());
+    let writes: Vec<_> = (0..1000).map(|number| format!("SET key {number:08000}")).collect();
+    for _ in 0..28 {
+        // A pipeline would become so few entries that all are kept.
+        writes.chunks(1).for_each(|write| execute(client, write));
+        // In a log of 64 MB, the entries would be old by their place alone.
+        eventually("compaction does not keep up", || disk_bytes() < 52 << 20);
+    }
+    eventually("the first segment stays", || !first.exists());
+}
