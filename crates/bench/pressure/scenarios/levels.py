@@ -10,8 +10,8 @@ GROWTH = 1.1
 SLACK = {Container.heap_mb: 8, Container.disk_mb: 0}
 # In a shorter run, caches and logs are still filling.
 MIN_SECONDS = 1800
-# A busy store keeps four segments of stale data. With the default size, that alone grows for over an hour.
-SERVER_OPTIONS = ["--segment-size", "16mb"]
+# A busy store keeps four segments of stale data. These are a quarter of this log, as in a large store with default segments.
+SERVER_OPTIONS = ["--segment-size", "8mb"]
 
 
 class Levels:
