@@ -92,6 +92,8 @@ impl Compactor {
                     self.await_removed_files();
                 }
                 reserve.note_compaction(Use::None);
+                // Undoes that if enough space has become free since the pass.
+                let _ = self.segments.restore_reserve(0);
             }
             let written = write();
             let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))

@@ -138,6 +138,11 @@ impl State {
     fn left_by(&self, claim: Claim) -> u64 {
         self.shares.left_by(claim, self.compaction)
     }
+
+    fn takes_removes(&self, compaction: Use) -> bool {
+        let left = self.held().saturating_sub(self.shares.left_by(Claim::Remove, compaction));
+        left >= self.shares.removes / 2
+    }
 }
 
 #[derive(Debug)]
@@ -188,6 +193,9 @@ impl Reserve {
             let file = state.file.as_ref().expect("it was made if it was missing");
             self.resize(&**file, now.total(), soon.total())
         });
+        if state.takes_removes(Use::Some) {
+            state.compaction = Use::Some;
+        }
         self.is_short.store(state.held() < now.total(), Ordering::Release);
         drop(state);
         self.look();
@@ -223,7 +231,8 @@ impl Reserve {
         claim == Claim::Manifest || state.held() + free >= state.left_by(claim) + bytes
     }
 
-    /// Records whether compaction needs its share. If not, removes may use it.
+    /// Records whether compaction needs its share. If not, removes may use it until half of their
+    /// own is restored.
     pub fn note_compaction(&self, compaction: Use) {
         self.state().compaction = compaction;
     }
@@ -273,8 +282,7 @@ impl Reserve {
     /// Whether at least half of the share for removes is left.
     pub fn takes_removes(&self) -> bool {
         let state = self.state();
-        let left = state.held().saturating_sub(state.left_by(Claim::Remove));
-        left >= state.shares.removes / 2
+        state.takes_removes(state.compaction)
     }
 
     /// How full the disk is. Always asks the file system.

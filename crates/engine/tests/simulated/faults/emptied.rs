@@ -65,6 +65,19 @@ impl Bench {
         assert!(self.store.is_empty());
     }
 
+    /// Leaves only `free` bytes on the disk.
+    fn reopen_without_reserve(&mut self, free: usize) {
+        self.store.clone().close().unwrap();
+        // The old handle keeps the file open, and would free its space later.
+        self.disk = self.disk.crashed_image(CrashPlan::KillProcess);
+        self.options = self.options.clone().disk(Arc::new(self.disk.clone()));
+        self.disk.delete(&folder().join("reserve"));
+        self.disk.put_file(Path::new("/kept"), &vec![0; free]);
+        self.disk.fill();
+        self.disk.delete(Path::new("/kept"));
+        self.store = KvStore::open_with(STORE, self.options.clone()).unwrap();
+    }
+
     fn reopen(&mut self) {
         self.store.clone().close().unwrap();
         self.store = KvStore::open_with(STORE, self.options.clone()).unwrap();
@@ -213,16 +226,25 @@ fn a_full_store_without_a_reserve_is_emptied() {
         let _context = Context(|| format!("segments of {segment_size}"));
         let mut bench = Bench::new(1 << 30, tiny().segment_size(segment_size));
         (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
-        bench.store.clone().close().unwrap();
-        bench.disk.delete(&folder().join("reserve"));
-        bench.disk.put_file(Path::new("/kept"), &[0; 64 << 10]);
-        bench.disk.fill();
-        bench.disk.delete(Path::new("/kept"));
-        bench.store = KvStore::open_with(STORE, bench.options.clone()).unwrap();
+        bench.reopen_without_reserve(64 << 10);
         bench.empty(3000);
         bench.store.compact().unwrap();
         bench.store.set("key", [b'x'; 1000]).unwrap();
     }
+}
+
+/// Removes that used it again would leave compaction no space, so nothing could be freed any more.
+#[test]
+fn compaction_gets_back_the_share_of_the_reserve_that_a_remove_has_borrowed() {
+    let mut bench = Bench::new(1 << 30, tiny().segment_size(64 << 10));
+    (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
+    bench.reopen_without_reserve(32 << 10);
+    let count = (3000..).find(|number| bench.store.set(key(*number), "").is_err()).unwrap();
+    assert!(bench.store.remove(key(0)).unwrap());
+    bench.disk.set_capacity(1 << 30);
+    bench.store.set(key(0), [b'x'; 9000]).unwrap();
+    bench.disk.fill();
+    bench.empty(count);
 }
 
 #[test]
