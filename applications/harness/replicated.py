@@ -76,12 +76,12 @@ class Aryavarth(Replicated):
 
     def is_whole(self, leader):
         status = self.status(leader)
-        has_copies = all(len(shard["copies"]["live"]) == len(self.machines) for shard in status["shards"])
+        has_copies = len(status["copies"]["live"]) == len(self.machines)
         return status["state"] == "ok" and status["moves"] == 0 and has_copies
 
     def hand_over(self, leader):
         follower = next(node for node in self.status(leader)["nodes"] if not node["client"].endswith(f":{leader.port}"))
-        ask(leader.url, "CLUSTER", "TRANSFER", "1", str(follower["id"]))
+        ask(leader.url, "CLUSTER", "TRANSFER", "ALL", str(follower["id"]))
 
 
 class Redis(Replicated):

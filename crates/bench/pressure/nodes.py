@@ -52,7 +52,7 @@ def await_health(run, node, timeout=TIMEOUT):
         if status.wait():
             return False
         cluster = json.loads(status.log.read_text())
-        lags = [lag for shard in cluster["shards"] for lag in shard["lag"].values()]
+        lags = [lag for shard in cluster.get("shards", [cluster]) for lag in shard["lag"].values()]
         return cluster["moves"] == 0 and all(lag is not None and lag < MAX_LAG for lag in lags)
 
     wait_for("a healthy cluster", is_healthy, node.process, timeout=timeout)

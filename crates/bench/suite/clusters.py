@@ -162,7 +162,7 @@ class Sharded(Cluster):
 
     def status(self):
         with Connection(self.nodes[0].client, timeout=5) as client:
-            return json.loads(client.call("CLUSTER", "STATUS"))
+            return json.loads(client.call("CLUSTER", "STATUS", "GROUPS"))
 
     def is_stable(self):
         """No replica moves, all nodes are reachable, and each shard has its leader and all its replicas."""

@@ -113,9 +113,11 @@ impl Clustered {
         }
     }
 
+    /// Counts the replicas of this node by who leads them. A replicated server counts only its data.
     pub fn standings(&self) -> Standings {
         let mut standings = Standings::default();
-        for (_, group) in self.shards.groups() {
+        let mode = self.views.newest().topology.as_ref().map(|it| it.mode()).unwrap_or_default();
+        for (_, group) in self.shards.groups().filter(|(shard, _)| mode.shows(*shard)) {
             let count = match (group.lease(), self.is_led(&group)) {
                 (Some(_), _) => &mut standings.led,
                 (None, true) => &mut standings.followed,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aryavarth_topology::{Mode, NodeId, ShardId};
+use aryavarth_topology::{Mode, NodeId, ShardId, group_name};
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -35,10 +35,11 @@ pub enum NodeError {
     },
     /// The leader of a shard lacks entries that are committed on this node.
     #[error(
-        "node {node} has writes that its cluster has lost: entry {index} of shard {shard} is committed here, and \
+        "node {node} has writes that its cluster has lost: entry {index} of {} is committed here, and \
          the leader lacks it. The disk of another node was probably restored to an older state. To see \
          these writes, run `aryavarth --dir {directory} export FILE.jsonl`; then move the directory away, remove \
-         the node (`aryavarth cluster remove {node} --lost`), and let it join again with an empty directory"
+         the node (`aryavarth cluster remove {node} --lost`), and let it join again with an empty directory",
+        group_name(*.shard)
     )]
     Contradicted { node: NodeId, shard: ShardId, index: u64, directory: PathBuf },
     /// The directory belongs to a node of a cluster.
@@ -70,14 +71,17 @@ pub enum NodeError {
     Replication(#[from] aryavarth_replication::Error),
     /// The disk failed. What is on it is known only after a restart.
     #[error(
-        "the disk failed, and the node stopped so that others lead its shards: {0}. Start it again; if the disk \
+        "the disk failed, and the node stopped so that others take over: {0}. Start it again; if the disk \
          fails once more, replace it"
     )]
     DiskFailed(aryavarth::Error),
     #[error(transparent)]
     Store(#[from] aryavarth::Error),
     /// The leader of the meta group cannot be reached. Try again.
-    #[error("the cluster has no leader: less than a majority of the meta group can be reached")]
+    #[error(
+        "the cluster has no leader: less than a majority of the {} can be reached",
+        Mode::of_process().choose("meta group", "nodes")
+    )]
     NoLeader,
     /// The node belongs to no cluster yet. Let it join one.
     #[error("this node belongs to no cluster yet: let it join one")]

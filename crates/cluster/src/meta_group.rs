@@ -131,7 +131,7 @@ impl MetaGroup {
         }
         // The answer to a heartbeat ends this node.
         tracing::warn!(
-            "node {id} is no member any more. It runs only while a shard is down, so that \
+            "node {id} is no member any more. It runs only while a majority is missing, so that \
              `aryavarth cluster recover` can use its copies"
         );
     }
@@ -189,6 +189,10 @@ impl MetaGroup {
                     if Quantity::ALL.iter().any(|it| it.setting() == name) =>
                 {
                     tracing::info!(epoch = topology.epoch().0, name, "weights of shards changed");
+                }
+                // The orders that carry out such a change are logged in the terms of a replicated server.
+                _ if topology.mode() == Mode::Replicated && change.shard().is_some() => {
+                    tracing::debug!(epoch = topology.epoch().0, ?change, "topology changed");
                 }
                 _ => tracing::info!(epoch = topology.epoch().0, ?change, "topology changed"),
             }

@@ -288,7 +288,7 @@ impl Data {
             is_lost || outcomes.completed() >= batch.number
         }));
         if outcomes.completed() < batch.number {
-            let why = "no majority of the shard's replicas answers";
+            let why = "no majority of the replicas answers";
             return Err(BatchError::Undecided(why.to_owned()));
         }
         outcomes.failure(batch.number).map_or(Ok(()), Err)

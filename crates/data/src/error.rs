@@ -232,7 +232,7 @@ pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
 
 /// The reply if the leadership was lost during a command that has written nothing.
 pub const LOST: CommandError =
-    CommandError::retry("TRYAGAIN Leadership of this shard changed; nothing was written");
+    CommandError::retry("TRYAGAIN Leadership changed; nothing was written");
 
 /// The reply if no leader of the keys' shard was found in time. Nothing was done.
 pub const LEADERLESS: CommandError = CommandError::retry(
@@ -241,9 +241,8 @@ pub const LEADERLESS: CommandError = CommandError::retry(
 );
 
 /// The reply of a script that waited in vain for earlier writes of its shard.
-pub const SCRIPT_NOT_RUN: CommandError = CommandError::retry(
-    "TRYAGAIN Earlier writes to this shard are not committed yet; the script has not run",
-);
+pub const SCRIPT_NOT_RUN: CommandError =
+    CommandError::retry("TRYAGAIN Earlier writes are not committed yet; the script has not run");
 
 /// The last reply of a connection whose command has read a malformed value. The reply to the command
 /// would be shorter or longer than it states.

@@ -21,9 +21,8 @@ const LONG_BATCH: u64 = 8 << 20;
 const LOCK_ATTEMPTS: u32 = 1000;
 const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 
-const PENDING_WRITES: CommandError = CommandError::retry(
-    "TRYAGAIN A shard of this node has pending writes and no majority; nothing was done",
-);
+const PENDING_WRITES: CommandError =
+    CommandError::retry("TRYAGAIN This node has pending writes and no majority; nothing was done");
 
 /// Keeps others from writing some keys of some queues, until it is dropped.
 pub struct WriteLock<'s> {

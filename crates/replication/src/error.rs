@@ -2,6 +2,7 @@
 
 use crate::entry_log::ShardId;
 use crate::security::identity::{NodeId, Refusal};
+use aryavarth_topology::group_name;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -21,10 +22,10 @@ pub struct Leader {
 #[non_exhaustive]
 pub enum Error {
     /// Nothing was proposed. Ask the leader, or wait for an election.
-    #[error("this node does not lead the shard")]
+    #[error("this node is not the leader")]
     NotLeader { leader: Option<Leader> },
     /// Nothing was proposed: this node leads, but its lease has expired. Wait, or ask another node.
-    #[error("the shard's leader has lost contact with a majority of its voters")]
+    #[error("the leader has lost contact with a majority of its voters")]
     QuorumLost,
     /// The entry may or may not be committed. Read before writing it again.
     #[error("outcome unknown: {cause}")]
@@ -33,23 +34,23 @@ pub enum Error {
     #[error("a watched key was written")]
     Written,
     /// Retry the read.
-    #[error("timeout: no majority confirmed that this node leads the shard")]
+    #[error("timeout: no majority confirmed that this node leads")]
     Timeout,
     /// The old leader campaigns again.
     #[error("leadership transfer to node {node} timed out")]
     TransferTimedOut { node: NodeId },
     /// The store failed, so the group has stopped on this node. Repair the disk and restart the node.
-    #[error("the shard's replica on this node has stopped: {cause}")]
+    #[error("the replica on this node has stopped: {cause}")]
     Fenced { cause: String },
     /// The group has stopped on this node. Reopen it once the disk has space.
-    #[error("the shard's replica on this node has stopped: disk full")]
+    #[error("the replica on this node has stopped: disk full")]
     StoppedByFullDisk,
     /// The group was stopped, or the node is shutting down.
-    #[error("the shard's replica on this node was stopped")]
+    #[error("the replica on this node was stopped")]
     Stopped,
-    #[error("this node has no replica of shard {shard}")]
+    #[error("this node has no replica of {}", group_name(*.shard))]
     NoSuchShard { shard: ShardId },
-    #[error("this node already has a replica of shard {shard}")]
+    #[error("this node already has a replica of {}", group_name(*.shard))]
     ShardExists { shard: ShardId },
     /// The group's members cannot be changed like this, or not now. Read them again before retrying.
     #[error("membership change rejected: {cause}")]

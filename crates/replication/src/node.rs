@@ -1,5 +1,6 @@
 //! All groups of a node, and what they share: one syncer, one listener, one set of connections.
 
+use aryavarth_topology::group_name;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -379,8 +380,8 @@ impl Node {
             for (group, outcome) in groups.iter().zip(handed_over) {
                 if let Err(error) = outcome {
                     tracing::warn!(
-                        "shard {}: leadership not transferred before shutdown: {error}",
-                        group.shard()
+                        "{}: leadership not transferred before shutdown: {error}",
+                        group_name(group.shard())
                     );
                 }
             }

@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(1);
 
 const NOT_LED: CommandError =
-    CommandError::retry("TRYAGAIN This node does not lead the shard now: send CHANGES again");
+    CommandError::retry("TRYAGAIN This node is not the leader now: send CHANGES again");
 
 /// A client in `CHANGES`.
 pub(crate) struct Consumer {

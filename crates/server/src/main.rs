@@ -118,6 +118,7 @@ fn serve(
     }
     let renamed = aryavarth_server::rename_commands(&config.redis.renamed_commands);
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
+    config.mode().set_for_process();
     let logging = logging::init(&config, console);
     if config.daemonize == Switch::Yes && !redis::is_called() {
         tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");

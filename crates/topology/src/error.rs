@@ -1,6 +1,7 @@
 //! The error of this crate: a refused change, or malformed bytes. Each variant shows the caller
 //! what to do next.
 
+use crate::mode::{Mode, group_name};
 use crate::node::{Address, NodeId, NodeState};
 use crate::shards::{META_GROUP, ShardId};
 use crate::version::ClusterVersion;
@@ -52,7 +53,7 @@ pub enum Error {
     )]
     GivesUpCopies { node: NodeId, shard: ShardId, now: usize, left: usize },
     /// The node still has replicas, or is about to get one.
-    #[error("node {node} has a replica of shard {shard}; wait until it has moved")]
+    #[error("node {node} has a replica of {}; wait until it has moved", group_name(*.shard))]
     NodeInUse { node: NodeId, shard: ShardId },
     #[error("there is no shard {shard}")]
     UnknownShard { shard: ShardId },
@@ -60,14 +61,14 @@ pub enum Error {
     #[error("shard {shard} cannot be split at shard {into}: it does not own those slots")]
     ImpossibleSplit { shard: ShardId, into: ShardId },
     /// Another move of the shard is running.
-    #[error("another move of shard {shard} is running; wait, or abort that move")]
+    #[error("another move of {} is running; wait, or abort that move", group_name(*.shard))]
     MoveRunning { shard: ShardId },
     /// The move to finish or abort is not running.
-    #[error("this move of shard {shard} is not running")]
+    #[error("this move of {} is not running", group_name(*.shard))]
     NoSuchMove { shard: ShardId },
-    #[error("this move of shard {shard} is not possible: {reason}")]
+    #[error("this move of {} is not possible: {reason}", group_name(*.shard))]
     ImpossibleMove { shard: ShardId, reason: &'static str },
-    #[error("node {node} has no vote in shard {shard}, so it can't lead it")]
+    #[error("node {node} has no vote in {}, so it can't lead it", group_name(*.shard))]
     NotAVoter { shard: ShardId, node: NodeId },
     #[error(
         "this release is too old: it has cluster version {release}, and version {cluster} is required. Run the \
@@ -92,7 +93,8 @@ pub enum Error {
 
 /// The groups that lose copies: all shards lose the same number.
 fn losing(shard: ShardId) -> &'static str {
-    if shard == META_GROUP { "the meta group" } else { "each shard" }
+    let sharded = if shard == META_GROUP { "the meta group" } else { "each shard" };
+    Mode::of_process().choose(sharded, "the server")
 }
 
 fn copies(count: usize) -> &'static str {

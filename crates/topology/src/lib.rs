@@ -92,7 +92,7 @@ pub use clocks::{CLOCK_TOLERANCE, majority_time};
 pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace, is_staged};
 pub use encoding::VERSION;
 pub use error::{Error, Result};
-pub use mode::Mode;
+pub use mode::{Mode, group_name};
 pub use network::network_of;
 pub use node::{Address, ClusterId, Incarnation, Node, NodeId, NodeName, NodeSet, NodeState, Zone};
 pub use placement::weights::Quantity;

@@ -1,8 +1,20 @@
-//! How clients see a cluster.
+//! How clients and operators see a cluster.
+//!
+//! A replicated server consists of the same two kinds of Raft groups as a sharded cluster: the meta group, and one shard.
+//! Its operators should not have to know that, so messages call the shard "the data" and the meta group "the member list",
+//! and they omit the routine events of the meta group, such as its elections.
+//!
+//! Code that has a topology takes the mode from there. Log lines and error texts are often written far from any
+//! topology, so they use [`Mode::of_process`], which the server program sets together with its log.
+
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
+use crate::shards::{META_GROUP, ShardId};
 use crate::topology::Change;
+
+static MODE_OF_PROCESS: OnceLock<Mode> = OnceLock::new();
 
 /// The setting of the topology that marks a replicated server.
 pub(crate) const REPLICATED_SETTING: &str = "replicated";
@@ -19,9 +31,68 @@ pub enum Mode {
 }
 
 impl Mode {
+    /// Returns the mode in which this process words its log and its errors. It is `Sharded` unless it was set.
+    pub fn of_process() -> Mode {
+        MODE_OF_PROCESS.get().copied().unwrap_or_default()
+    }
+
+    /// Sets the result of [`of_process`](Mode::of_process). Only the first call has an effect.
+    pub fn set_for_process(self) {
+        MODE_OF_PROCESS.get_or_init(|| self);
+    }
+
+    /// Returns the argument that belongs to this mode.
+    pub fn choose<T>(self, sharded: T, replicated: T) -> T {
+        match self {
+            Mode::Sharded => sharded,
+            Mode::Replicated => replicated,
+        }
+    }
+
+    /// Returns the name of a group in a message for operators.
+    pub fn name(self, shard: ShardId) -> String {
+        match (self, shard) {
+            (Mode::Sharded, _) => format!("shard {shard}"),
+            (Mode::Replicated, META_GROUP) => "the member list".to_owned(),
+            (Mode::Replicated, _) => "the data".to_owned(),
+        }
+    }
+
+    /// Returns whether operators see the leader, the replicas and the routine events of a group.
+    pub fn shows(self, shard: ShardId) -> bool {
+        self == Mode::Sharded || shard != META_GROUP
+    }
+
     /// The change that gives a topology this mode.
     pub fn change(self) -> Change {
         let value = (self == Mode::Replicated).then(|| "yes".to_owned());
         Change::SetSetting { name: REPLICATED_SETTING.to_owned(), value }
     }
+}
+
+/// Returns the [name](Mode::name) of a group in the log and the errors of this process.
+pub fn group_name(shard: ShardId) -> String {
+    Mode::of_process().name(shard)
+}
+
+/// Logs a `tracing` event about a group, as in `log_group!(WARN, shard, %error, "replica not opened")`.
+///
+/// A sharded cluster adds the field `shard`. A replicated server adds nothing to the events of its data. It marks those of
+/// the meta group with `about="the member list"`, and logs them at `DEBUG` instead of `INFO`.
+#[macro_export]
+macro_rules! log_group {
+    ($level:ident, $shard:expr, $($event:tt)+) => {{
+        use ::tracing::{Level, event};
+        let shard: $crate::ShardId = $shard;
+        let mode = $crate::Mode::of_process();
+        if mode == $crate::Mode::Sharded {
+            event!(Level::$level, %shard, $($event)+)
+        } else if mode.shows(shard) {
+            event!(Level::$level, $($event)+)
+        } else if matches!(Level::$level, Level::INFO) {
+            event!(Level::DEBUG, about = mode.name(shard), $($event)+)
+        } else {
+            event!(Level::$level, about = mode.name(shard), $($event)+)
+        }
+    }};
 }

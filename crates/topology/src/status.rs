@@ -1,4 +1,6 @@
 //! The answer of `CLUSTER STATUS`, as JSON. Field names are part of the server's interface.
+//!
+//! A replicated server answers in this form only to `CLUSTER STATUS GROUPS`, which is meant for programs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -127,6 +129,11 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Returns the one group with all keys of a replicated server, or `None` for a sharded cluster.
+    pub fn replicated_data(&self) -> Option<&ShardStatus> {
+        self.shards.last().filter(|_| self.mode == crate::Mode::Replicated)
+    }
+
     /// Whether every shard is available and has as many copies as the active nodes can hold.
     pub fn is_stable(&self) -> bool {
         let active = self.nodes.iter().filter(|node| node.state == "active").count();
@@ -316,4 +323,39 @@ pub struct ShardStatus {
     pub log_held: Option<u64>,
     /// By receiver: bytes of the snapshot that is being sent.
     pub snapshot_bytes: BTreeMap<u64, u64>,
+}
+
+impl ShardStatus {
+    /// Returns the role of a node in this group.
+    pub fn role_of(&self, node: u64) -> NodeRole {
+        match self.leader == Some(node) {
+            true => NodeRole::Leader,
+            false if self.voters.contains(&node) => NodeRole::Follower,
+            false if self.learners.contains(&node) => NodeRole::Copying,
+            false => NodeRole::NoCopy,
+        }
+    }
+}
+
+/// The role of a node in a replicated server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeRole {
+    Leader,
+    Follower,
+    /// The node receives its first copy of the data, and does not vote yet.
+    Copying,
+    /// The node only passes its clients on to the leader.
+    NoCopy,
+}
+
+impl fmt::Display for NodeRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            NodeRole::Leader => "leader",
+            NodeRole::Follower => "follower",
+            NodeRole::Copying => "copying",
+            NodeRole::NoCopy => "no copy",
+        })
+    }
 }

@@ -51,7 +51,7 @@ pub enum BatchError {
     Fenced(String),
     /// This node lost the leadership of the shard before the write was logged. Nothing was written;
     /// ask the new leader.
-    #[error("TRYAGAIN Leadership of this shard changed; nothing was written")]
+    #[error("TRYAGAIN Leadership changed; nothing was written")]
     NotLed,
     /// For example, the leadership changed before a majority had the write. Read before writing
     /// again.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth::{Effect, Operation, WriteBatch, gathering_time};
 use aryavarth_cluster::clock;
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, ShardId};
+use aryavarth_topology::{CHANGES, ShardId, log_group};
 
 use super::{
     Accepted, BatchError, BatchId, ChainState, Change, CompletedBatches, Gathering, InFlight, Note,
@@ -175,7 +175,7 @@ impl State {
             && let Some(removals) = without_records(&proposed.batch, operations, shard)
         {
             if has_records {
-                tracing::warn!(%shard, "change stream interrupted: disk full");
+                log_group!(WARN, shard, "change stream interrupted: disk full");
             }
             proposed = wrap(removals);
             accepted = self.log.propose(&proposed);

@@ -86,7 +86,7 @@ def lost_majority(release):
     login = [release.generated_password()]
     release.await_nodes(3)
     release.ask(login, "SET", "key", "value")
-    until("all copies have the key", lambda: not any(any(shard["lag"].values()) for shard in release.status()["shards"]))
+    until("all copies have the key", lambda: not any(release.status()["lag"].values()))
     release.lose(f"{NAME}-1", f"{NAME}-2", with_volume=True)
 
     until("the cluster is down", lambda: release.status()["state"] == "down")

@@ -40,8 +40,7 @@ def scale(release, count):
 
 
 def leader(status):
-    [shard] = [shard for shard in status["shards"] if shard["shard"] == 1]
-    return next(pod_of(node) for node in status["nodes"] if node["id"] == shard["leader"])
+    return next(pod_of(node) for node in status["nodes"] if node["id"] == status["leader"])
 
 
 def upgraded(release):

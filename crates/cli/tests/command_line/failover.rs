@@ -50,7 +50,7 @@ fn an_export_of_a_replicated_server_continues_at_the_same_address() {
     let node = Fake::start();
     node.describe("aryavarth_version:0.1.0\r\naryavarth_mode:replicated\r\n");
     keys().for_each(|key| node.put(key.as_bytes(), b"v", None));
-    node.fail("GET", 13, Fault::RefusesOnce("TRYAGAIN Leadership of this shard changed"));
+    node.fail("GET", 13, Fault::RefusesOnce("TRYAGAIN Leadership changed"));
     run(&node, EXPORT).success().stdout(exported());
 }
 

@@ -330,7 +330,7 @@ impl SharedClock {
         *self.majority_deviation.lock() = Some(agreed);
         match (was_wrong, is_wrong(error)) {
             (false, true) => tracing::error!(
-                "clock wrong: {}; this node leads no shard until the clock is right",
+                "clock wrong: {}; this node does not lead until the clock is right",
                 Offset(error)
             ),
             (true, false) => tracing::info!("clock right again"),

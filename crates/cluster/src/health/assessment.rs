@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use aryavarth_replication::{Timeout, Timing};
 use aryavarth_topology::{
-    MAX_VOTERS, META_GROUP, NodeId, NodeState, Reachability, Replicas, ShardId, Topology, wanted,
+    MAX_VOTERS, META_GROUP, Mode, NodeId, NodeState, Reachability, Replicas, ShardId, Topology,
+    wanted,
 };
 
 use crate::clock::shared_clock::Offset;
@@ -154,7 +155,7 @@ impl Evidence<'_> {
         problems.extend(self.slow_disks());
         problems.extend(self.search_problems());
         problems.extend(self.want_of_nodes(&copies));
-        problems.extend(risks(&copies));
+        problems.extend(self.risks(&copies));
         if problems.is_empty() {
             problems.extend(self.elections());
         }
@@ -166,6 +167,8 @@ impl Evidence<'_> {
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
+        // The data and the member list of a replicated server move together.
+        let moves = self.mode().choose(moves, moves.min(1));
         let behind = nodes_behind(&copies);
         Summary { state, moves, problems, outages, behind }
     }
@@ -175,7 +178,13 @@ impl Evidence<'_> {
         let groups = self.topology.groups().map(|(shard, _)| shard);
         let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
         (!electing.is_empty()).then(|| Problem {
-            what: format!("{} electing a leader", all(&electing)),
+            what: match self.mode() {
+                Mode::Sharded => format!("{} electing a leader", all(&electing)),
+                Mode::Replicated if electing == [META_GROUP] => {
+                    "changes of the member list wait for an election".to_owned()
+                }
+                Mode::Replicated => "the nodes are electing a leader".to_owned(),
+            },
             action: None,
         })
     }
@@ -201,13 +210,14 @@ impl Evidence<'_> {
         let (stopped, leaderless) = (of(OutageReason::NoMajority), of(OutageReason::NoLeader));
         let mut problems = Vec::new();
         if !stopped.is_empty() {
-            let what = format!("{} down: a majority of the copies is missing", all(&stopped));
+            let what =
+                format!("{} down: a majority of the copies is missing", self.service(&stopped));
             problems.push(Problem { what, action: Some(LOST_MAJORITY_ADVICE.to_owned()) });
         }
         if !leaderless.is_empty() {
             let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();
             let seconds = since.map_or(0, Duration::as_secs);
-            let what = format!("{} without a leader for {seconds} s", all(&leaderless));
+            let what = format!("{} without a leader for {seconds} s", self.service(&leaderless));
             let action = "a new leader is elected by itself; if not, see the logs of its nodes";
             problems.push(Problem { what, action: Some(action.to_owned()) });
         }
@@ -221,10 +231,17 @@ impl Evidence<'_> {
         outages: &[ShardOutage],
     ) -> Vec<Problem> {
         let mut causes: BTreeMap<(u64, Missing), (usize, Option<u64>)> = BTreeMap::new();
-        for missing in copies.values().flat_map(|copies| &copies.missing) {
-            let (count, seconds) = causes.entry((missing.node, missing.reason)).or_default();
-            *count += 1;
-            *seconds = missing.seconds.max(*seconds);
+        // The meta group comes last, so that a replicated server reports it only for a node without another problem.
+        for (shard, copies) in copies.iter().rev() {
+            let is_shown = self.mode().shows(*shard);
+            for missing in &copies.missing {
+                if !is_shown && causes.keys().any(|(node, _)| *node == missing.node) {
+                    continue;
+                }
+                let (count, seconds) = causes.entry((missing.node, missing.reason)).or_default();
+                *count += usize::from(is_shown);
+                *seconds = missing.seconds.max(*seconds);
+            }
         }
         // A full disk stops writes before it stops replicas.
         for (node, _) in self
@@ -254,7 +271,14 @@ impl Evidence<'_> {
     ) -> Problem {
         let name = self.name(NodeId(node));
         let since = seconds.map_or(String::new(), |seconds| format!(" for {seconds} s"));
-        let copies = if count == 1 { "1 copy".to_owned() } else { format!("{count} copies") };
+        let copies = match count {
+            0 if self.mode() == Mode::Replicated && reason == Missing::DiskFull => {
+                "writes".to_owned()
+            }
+            0 if self.mode() == Mode::Replicated => "copy of the member list".to_owned(),
+            1 => "1 copy".to_owned(),
+            _ => format!("{count} copies"),
+        };
         let (what, action) = match reason {
             Missing::Unreachable => (
                 format!("unreachable{since}, {copies} missing"),
@@ -266,7 +290,7 @@ impl Evidence<'_> {
                     }
                     // Data that only lost nodes have cannot be restored.
                     [_, ..] => {
-                        "start it again: shards are down because copies are missing".to_owned()
+                        format!("start it again: {} down because copies are missing", self.mode().choose("shards are", "the server is"))
                     }
                     [] if self.corrupt_records().next().is_some() => {
                         "start it again: it may have the only intact copy of a record".to_owned()
@@ -316,7 +340,10 @@ impl Evidence<'_> {
             ),
             // Only an operator knows that no new node will come.
             [META_GROUP] if self.is_meta_large_enough() => (
-                "removed, and the meta group keeps its place for another node".to_owned(),
+                format!(
+                    "removed, and {} keeps its place for another node",
+                    self.mode().choose("the meta group", "the member list")
+                ),
                 format!("`aryavarth cluster remove {node} --lost`, or add a node"),
             ),
             _ => (
@@ -360,7 +387,7 @@ impl Evidence<'_> {
     fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
         let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
         reachable.map(|(node, shard)| {
-            let (name, shard) = (self.name(*node), all(&[*shard]));
+            let (name, shard) = (self.name(*node), self.contents(&[*shard]));
             let what = format!("{name}: no progress with a new copy of {shard}");
             let action = "check that the other nodes can connect to its peer address, and its log";
             Problem { what, action: Some(action.to_owned()) }
@@ -372,7 +399,8 @@ impl Evidence<'_> {
         let (mut problems, mut cut_links) = (Vec::new(), BTreeSet::new());
         for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
             if heartbeat.loses_large_packets {
-                let what = format!("{}: large packets lost, leads no shard", self.name(node));
+                let what =
+                    format!("{}: large packets lost, {}", self.name(node), self.does_not_lead());
                 problems
                     .push(Problem { what, action: Some("check the MTU of its network".into()) });
             }
@@ -419,14 +447,17 @@ impl Evidence<'_> {
             disputed.extend(with(Difference::Disputed));
             let odd = Vec::from_iter(with(Difference::Odd));
             if !odd.is_empty() {
-                let what =
-                    format!("{}: differs from the majority in {}", self.name(*node), all(&odd));
+                let what = format!(
+                    "{}: differs from the majority in {}",
+                    self.name(*node),
+                    self.contents(&odd)
+                );
                 let action = "it is being repaired; check its memory and its disk";
                 problems.push(Problem { what, action: Some(action.to_owned()) });
             }
         }
         if !disputed.is_empty() {
-            let shards = all(&Vec::from_iter(disputed));
+            let shards = self.contents(&Vec::from_iter(disputed));
             let what = format!("{shards}: the copies differ, and no majority agrees");
             let action = "start all nodes; then write or delete the key that their logs name";
             problems.push(Problem { what, action: Some(action.to_owned()) });
@@ -441,7 +472,7 @@ impl Evidence<'_> {
         });
         wrong.map(|(node, heartbeat)| {
             let offset = Offset(heartbeat.clock.wall_error().unwrap_or_default());
-            let what = format!("{}: clock {offset}, leads no shard", self.name(*node));
+            let what = format!("{}: clock {offset}, {}", self.name(*node), self.does_not_lead());
             Problem { what, action: Some("set its clock right, as with chrony".to_owned()) }
         })
     }
@@ -469,7 +500,10 @@ impl Evidence<'_> {
         slow.map(|(node, heartbeat)| {
             let took = heartbeat.slow_sync_ms;
             let what = format!("{}: disk slow, a sync takes {took} ms", self.name(*node));
-            let action = "check its disk; shards move to it only if their leaders are as slow";
+            let action = self.mode().choose(
+                "check its disk; shards move to it only if their leaders are as slow",
+                "check its disk; it takes over only if the leader is as slow",
+            );
             Problem { what, action: Some(action.to_owned()) }
         })
     }
@@ -517,8 +551,53 @@ impl Evidence<'_> {
             }
         });
         let nodes = if active == 1 { "node" } else { "nodes" };
-        let what = format!("shards with {held} of {wanted} copies, on {active} active {nodes}");
+        let subject = self.mode().choose("shards with", "the server has");
+        let what = format!("{subject} {held} of {wanted} copies, on {active} active {nodes}");
         Some(Problem { what, action })
+    }
+
+    /// Reports the nodes whose loss would stop shards.
+    fn risks(&self, copies: &BTreeMap<ShardId, Copies>) -> Vec<Problem> {
+        let mut by_nodes: BTreeMap<&[u64], Vec<ShardId>> = BTreeMap::new();
+        let lacking = copies.iter().filter(|(_, copies)| copies.live.len() < copies.wanted);
+        for (shard, copies) in lacking.filter(|(_, copies)| !copies.stops_without.is_empty()) {
+            by_nodes.entry(&copies.stops_without).or_default().push(*shard);
+        }
+        let risk = |(nodes, shards): (&[u64], Vec<ShardId>)| {
+            let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
+            let what = format!(
+                "the loss of node {} would stop {}",
+                nodes.join(" or "),
+                self.service(&shards)
+            );
+            Problem { what, action: None }
+        };
+        by_nodes.into_iter().map(risk).collect()
+    }
+
+    fn mode(&self) -> Mode {
+        self.topology.mode()
+    }
+
+    /// Names what these groups store.
+    fn contents(&self, shards: &[ShardId]) -> String {
+        match (self.mode(), shards.iter().max()) {
+            (Mode::Replicated, Some(shard)) => Mode::Replicated.name(*shard),
+            _ => all(shards),
+        }
+    }
+
+    /// Names what becomes unavailable if these groups stop.
+    fn service(&self, shards: &[ShardId]) -> String {
+        match (self.mode(), shards) {
+            (Mode::Sharded, _) => all(shards),
+            (Mode::Replicated, [META_GROUP]) => "changes of the member list".to_owned(),
+            (Mode::Replicated, _) => "the server".to_owned(),
+        }
+    }
+
+    fn does_not_lead(&self) -> &'static str {
+        self.mode().choose("leads no shard", "does not lead")
     }
 }
 
@@ -530,21 +609,6 @@ fn undrain_advice(node: NodeId) -> String {
 
 pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
     outages.iter().any(|outage| outage.reason == OutageReason::NoMajority)
-}
-
-/// Nodes whose loss would stop shards.
-fn risks(copies: &BTreeMap<ShardId, Copies>) -> Vec<Problem> {
-    let mut by_nodes: BTreeMap<&[u64], Vec<ShardId>> = BTreeMap::new();
-    let lacking = copies.iter().filter(|(_, copies)| copies.live.len() < copies.wanted);
-    for (shard, copies) in lacking.filter(|(_, copies)| !copies.stops_without.is_empty()) {
-        by_nodes.entry(&copies.stops_without).or_default().push(*shard);
-    }
-    let risk = |(nodes, shards): (&[u64], Vec<ShardId>)| {
-        let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
-        let what = format!("the loss of node {} would stop {}", nodes.join(" or "), all(&shards));
-        Problem { what, action: None }
-    };
-    by_nodes.into_iter().map(risk).collect()
 }
 
 /// Shards by number, or their count if there are many.

@@ -102,7 +102,7 @@ impl PacketLossWatcher {
             *self.health.large_packets.lock() = found;
             match (before == LargePackets::Lost, found == LargePackets::Lost) {
                 (false, true) => tracing::error!(
-                    "large packets to other nodes are lost: check the MTU; this node leads no shard until they arrive"
+                    "large packets to other nodes are lost: check the MTU; this node does not lead until they arrive"
                 ),
                 (true, false) => tracing::info!("large packets arrive again"),
                 _ => {}

@@ -175,7 +175,10 @@ fn cut_off(topology: &Topology) -> Summary {
     let shards = topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP);
     let outage = |shard: ShardId| ShardOutage { shard: shard.0, reason: OutageReason::NoMajority };
     let problem = Problem {
-        what: "this node is cut off from the cluster: no voter of the meta group answers it".into(),
+        what: format!(
+            "this node is cut off from the cluster: no {} answers it",
+            topology.mode().choose("voter of the meta group", "voting node")
+        ),
         action: Some(
             "check its network, and ask another node how the cluster is; if most nodes have lost \
              their data, run `aryavarth cluster recover`"

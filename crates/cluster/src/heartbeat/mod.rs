@@ -63,7 +63,7 @@ fn removal_notice(
     let advice = match (heartbeat.keys, known.redundancy(topology)) {
         (0, _) | (_, Redundancy::Complete) => "empty the directory and let it join again",
         (_, Redundancy::Reduced) => {
-            "keep its directory while shards lack copies, as a recovery can use it. It may join again \
+            "keep its directory while copies are missing, as a recovery can use it. It may join again \
              with a new directory"
         }
         (_, Redundancy::Down) => return None,

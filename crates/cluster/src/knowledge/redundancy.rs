@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId, Topology};
+use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId, Topology, group_name};
 
 use crate::knowledge::last_seen::leaders;
 use crate::knowledge::{Known, relay};
@@ -70,8 +70,9 @@ pub(crate) fn alone(topology: &Topology, node: NodeId) -> Option<ShardId> {
 /// Why a node cannot be removed.
 pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
     format!(
-        "node {node} has the only replica of shard {shard}, so it cannot be rebuilt: restore a backup, or save \
-         what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)"
+        "node {node} has the only replica of {}, so it cannot be rebuilt: restore a backup, or save \
+         what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)",
+        group_name(shard)
     )
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth_replication::Timing;
-use aryavarth_topology::{NodeId, NodeSet, ShardId, Topology};
+use aryavarth_topology::{NodeId, NodeSet, ShardId, Topology, group_name};
 use tokio::time::Instant;
 
 use crate::messages::LeaderReport;
@@ -80,8 +80,9 @@ impl StalledCopies {
                 let timeout = timeout.max(timing.of(MAJORITY_TIMEOUT));
                 if now.duration_since(since) >= timeout && !self.is_excluded(node, now) {
                     tracing::warn!(
-                        "node {node} made no progress with a new copy of shard {shard} for {timeout:?}: \
-                         the move ends, and the node gets no copies for {PENALTY:?}"
+                        "node {node} made no progress with a new copy of {} for {timeout:?}: \
+                         the move ends, and the node gets no copies for {PENALTY:?}",
+                        group_name(shard)
                     );
                     self.found.insert(node, (shard, now));
                 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, GroupStatus, MemberRole, Role, Timeout, Timing};
-use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId};
+use aryavarth_topology::{META_GROUP, Mode, NodeId, NodeSet, ShardId, group_name};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
@@ -34,7 +34,7 @@ pub(crate) const MAX_LAG: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfit {
-    #[error("it has no vote in the shard")]
+    #[error("it has no {}", Mode::of_process().choose("vote in the shard", "vote"))]
     NoVote,
     #[error("it does not answer")]
     Unreachable,
@@ -61,7 +61,7 @@ pub(crate) enum Unfit {
 impl Unfit {
     /// The error for a refused transfer.
     pub fn refusal(self, shard: ShardId, node: NodeId) -> NodeError {
-        NodeError::Later(format!("node {node} cannot take over shard {shard}: {self}"))
+        NodeError::Later(format!("node {node} cannot take over {}: {self}", group_name(shard)))
     }
 }
 

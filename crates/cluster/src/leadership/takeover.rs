@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Node, Role};
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{Mode, ShardId, log_group};
 
 use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
@@ -80,7 +80,14 @@ impl LeaderWatcher {
             }
             if ready && led_in.replace(term) != Some(term) {
                 let (node, shard) = (self.knowledge.id(), group.shard());
-                tracing::info!("node {node} elected leader of shard {shard} (term {term})");
+                match Mode::of_process() {
+                    Mode::Sharded => {
+                        tracing::info!("node {node} elected leader of shard {shard} (term {term})")
+                    }
+                    Mode::Replicated => {
+                        log_group!(INFO, shard, "node {node} elected leader (term {term})")
+                    }
+                }
                 self.health.note_elected(shard);
             }
             if ready {
@@ -154,7 +161,7 @@ impl TimeMarkKeeper {
     }
 
     fn note_refusal(&self, shard: ShardId, why: &NodeError) {
-        tracing::error!(%shard, error = %why, "shard cannot be led here: transferring leadership");
+        log_group!(ERROR, shard, error = %why, "this node cannot lead: transferring leadership");
         if let NodeError::Store(error) = why {
             self.corruption.note_failed_read(error);
         }
@@ -165,7 +172,7 @@ impl TimeMarkKeeper {
         if let Some(to) = self.transfers.fitness.successor(&group).await
             && let Err(error) = self.transfers.transfer(shard, to).await
         {
-            tracing::warn!(%shard, %to, %error, "leadership not transferred");
+            log_group!(WARN, shard, %to, %error, "leadership not transferred");
         }
     }
 }
@@ -174,7 +181,7 @@ impl TimeMarkKeeper {
 /// reconciler gives no orders to a group whose membership is changing.
 pub(crate) async fn finish_change(lifetime: &Lifetime, group: &Group) {
     while let Err(error) = group.finish_change().await {
-        tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
+        log_group!(INFO, group.shard(), %error, "change of voters incomplete; retrying");
         if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
             return;
         }

@@ -39,7 +39,7 @@ use std::time::Duration;
 use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
 use aryavarth_replication::{Basis, Group, Timeout, Timing, split};
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap, log_group};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -259,10 +259,11 @@ impl TimeMarks {
     /// back.
     async fn reset(&self, shard: ShardId, mark: UnixMillis) -> Result<(), NodeError> {
         let now = self.ahead(Duration::ZERO);
-        tracing::error!(
-            %shard,
+        log_group!(
+            ERROR,
+            shard,
             ahead_seconds = (mark.0 - now.0) / 1000,
-            "a node with a wrong clock led this shard: removing keys that it showed as expired"
+            "a node with a wrong clock was the leader: removing keys that it showed as expired"
         );
         for KeyspaceInfo { name, kind, .. } in self.store.estimated_keyspaces() {
             let keyspace = self.store.keyspace(&name, kind)?;

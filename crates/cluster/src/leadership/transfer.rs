@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Node, Timeout};
-use aryavarth_topology::{NodeId, ShardId};
+use aryavarth_topology::{NodeId, ShardId, group_name, log_group};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -166,8 +166,9 @@ impl Transfers {
                 let delay =
                     self.fitness.failed_transfers.note_failure(to, Instant::now()).as_secs();
                 tracing::warn!(
-                    "node {to} did not take over shard {shard} in time: its disk or the network is \
-                 slow; no further attempt for {delay} s"
+                    "node {to} did not take over {} in time: its disk or the network is \
+                 slow; no further attempt for {delay} s",
+                    group_name(shard)
                 );
             }
             Err(_) => {}
@@ -200,10 +201,11 @@ impl Transfers {
                 };
                 let shard = group.shard();
                 tracing::info!(
-                    "moving leadership of shard {shard} to node {to}: search indexes not ready here"
+                    "moving leadership of {} to node {to}: search indexes not ready here",
+                    group_name(shard)
                 );
                 if let Err(error) = transfers.transfer(shard, to).await {
-                    tracing::warn!(%shard, %to, %error, "leadership not transferred");
+                    log_group!(WARN, shard, %to, %error, "leadership not transferred");
                 }
                 true
             }));
@@ -228,7 +230,7 @@ impl Transfers {
                     match transfers.transfer(shard, to).await {
                         Ok(()) => break,
                         Err(error) => {
-                            tracing::warn!(%shard, %to, %error, "leadership not transferred");
+                            log_group!(WARN, shard, %to, %error, "leadership not transferred");
                         }
                     }
                     tokio::time::sleep(RETRY_DELAY).await;

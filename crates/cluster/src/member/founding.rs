@@ -18,7 +18,7 @@ use std::time::Duration;
 use aryavarth::WriteBatch;
 use aryavarth_replication::{Basis, Identity};
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
-use aryavarth_topology::{Change, META_GROUP, NewNode, NodeId, ShardId, Topology};
+use aryavarth_topology::{Change, META_GROUP, Mode, NewNode, NodeId, ShardId, Topology};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
@@ -58,7 +58,7 @@ impl Member {
         let founding: Vec<_> = shards.first().groups().map(found).collect();
         for founded in founding {
             founded.await.map_err(|error| NodeError::System {
-                operation: "found a shard",
+                operation: "found a Raft group",
                 detail: error.to_string(),
             })??;
         }
@@ -81,7 +81,8 @@ impl Member {
             }
             member.write_first(topology).await?;
         }
-        tracing::info!(%cluster, ?shards, "cluster founded");
+        let shards = Mode::of_process().choose(Some(tracing::field::debug(shards)), None);
+        tracing::info!(%cluster, shards, "cluster founded");
         Ok((member_file, member))
     }
 
@@ -99,7 +100,7 @@ impl Member {
         let leads = leadership.wait_for(|leadership| leadership.ready);
         let leads = tokio::time::timeout(ELECTION, leads).await;
         let cannot = |detail: &str| NodeError::System {
-            operation: "lead a shard alone",
+            operation: "lead a Raft group alone",
             detail: detail.to_owned(),
         };
         leads.map_err(|_| cannot("it takes too long"))?.map_err(|_| cannot("its group stopped"))?;

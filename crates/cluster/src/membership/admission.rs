@@ -15,7 +15,7 @@
 use aryavarth_replication::{Incarnation, Node};
 use aryavarth_topology::{
     Change, ClusterId, Corruption, NewNode, NodeId, NodeSet, NodeState, Reachability, ShardId,
-    Topology,
+    Topology, group_name,
 };
 use tokio::time::Instant;
 
@@ -192,8 +192,10 @@ impl Known {
             } else {
                 continue;
             };
-            let why =
-                format!("the replica of shard {shard} on node {node} cannot be rebuilt: {why}");
+            let why = format!(
+                "the replica of {} on node {node} cannot be rebuilt: {why}",
+                group_name(shard)
+            );
             return Err(NodeError::Later(why));
         }
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Node};
-use aryavarth_topology::{NodeId, ShardId};
+use aryavarth_topology::{NodeId, ShardId, group_name};
 use tokio::time::{Instant, timeout};
 
 use crate::base::Base;
@@ -96,8 +96,8 @@ async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
                 if begun.elapsed() >= GRACE_PERIOD && last_needed.replace(Instant::now()).is_none()
                 {
                     tracing::warn!(
-                        "stop delayed: node {node} is behind in shard {}; `SHUTDOWN NOW` does not wait",
-                        group.shard()
+                        "stop delayed: node {node} is behind in {}; `SHUTDOWN NOW` does not wait",
+                        group_name(group.shard())
                     );
                 }
             }

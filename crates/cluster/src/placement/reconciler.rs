@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{
-    Change, Limits, META_GROUP, NodeId, NodeState, Observed, Reachability, ShardId, Step, Topology,
-    next_step,
+    Change, Limits, META_GROUP, Mode, NodeId, NodeState, Observed, Reachability, ShardId, Step,
+    Topology, log_group, next_step,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -202,7 +202,7 @@ async fn look_again(
     }
     // Reports from before the step are outdated.
     service.knowledge.lock().last_seen.forget_group(shard.0);
-    Err(NodeError::Later("no leader reported the shard after the step".to_owned()))
+    Err(NodeError::Later("no leader has reported since the step".to_owned()))
 }
 
 /// The change of the topology for a node with a new address or zone.
@@ -422,6 +422,9 @@ impl MetaLeadership {
         let shard = action.shard();
         let (leader, led) = seen.get(&shard).cloned().ok_or(NodeError::NoLeader)?;
         match &action {
+            action if Mode::of_process() == Mode::Replicated => {
+                log_group!(INFO, shard, "{}", describe_for_replicated(action, leader));
+            }
             Action::Transfer { to, .. } => {
                 tracing::info!(
                     "moving leadership of shard {shard} from node {leader} to node {to}"
@@ -448,7 +451,7 @@ impl MetaLeadership {
             match outcome {
                 Ok(()) => away.remove(&shard),
                 Err(error) => {
-                    tracing::info!(%shard, %error, "placement step failed; retrying later");
+                    log_group!(INFO, shard, %error, "placement step failed; retrying later");
                     away.insert(shard, Some(Instant::now() + REST))
                 }
             };
@@ -478,4 +481,16 @@ fn action(topology: &Topology, step: Step) -> Result<Option<Action>, NodeError> 
         Step::Split { shard, into } => Action::Split { shard: shard.0, into: into.0 },
         Step::TransferLeader { shard, to } => Action::Transfer { shard: shard.0, to: to.0 },
     }))
+}
+
+/// Describes an order to `leader` for the log of a replicated server.
+fn describe_for_replicated(action: &Action, leader: NodeId) -> String {
+    match action {
+        Action::AddLearner { node, .. } => format!("copying the data to node {node}"),
+        Action::ChangeVoters { voters, .. } => format!("changing the voting nodes to {voters:?}"),
+        Action::RemoveLearner { node, .. } => format!("no longer copying the data to node {node}"),
+        Action::Transfer { to, .. } => format!("moving leadership from node {leader} to node {to}"),
+        // A node may still have the old mode while the server is being converted into a sharded cluster.
+        Action::Split { into, .. } => format!("splitting off shard {into}"),
+    }
 }

@@ -70,14 +70,14 @@ pub(crate) async fn recover(
     let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
     // Before the plan, which fails during a split.
     if lost.is_empty() {
-        return Err(nothing_to_recover());
+        return Err(nothing_to_recover(&topology));
     }
     let records = survivors.values().map(|survivor| survivor.record.clone());
     let readmitted: Vec<NodeRecord> =
         records.filter(|it| it.needs_readmission(&topology)).collect();
     let plan = Plan::new(topology.shards(), survivors)?;
     if plan.groups.is_empty() {
-        return Err(nothing_to_recover());
+        return Err(nothing_to_recover(&topology));
     }
     ask_all(service, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
     let lines = lost_nodes().map(|node| {
@@ -110,10 +110,12 @@ pub(crate) async fn recover(
     Ok(recovery)
 }
 
-fn nothing_to_recover() -> NodeError {
-    let why = "nothing to recover: each shard has a majority. Remove a dead node with \
-               `aryavarth cluster remove NODE --lost`";
-    NodeError::Refused(why.to_owned())
+fn nothing_to_recover(topology: &Topology) -> NodeError {
+    NodeError::Refused(format!(
+        "nothing to recover: {} has a majority. Remove a dead node with \
+         `aryavarth cluster remove NODE --lost`",
+        topology.mode().choose("each shard", "the server")
+    ))
 }
 
 /// Asks all nodes of the newest topology that any of them knows, and the removed nodes that run.

@@ -185,12 +185,14 @@ impl Plan {
     /// A line for each group: what it may lose.
     pub fn describe(&self, topology: &Topology) -> impl Iterator<Item = String> {
         let inconsistent = self.inconsistent();
+        let mode = topology.mode();
         self.groups.iter().map(move |(&shard, &(node, source))| {
             let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
             let Some(slots) = slots.flatten() else {
                 return format!(
-                    "meta group: continues on node {node}; the last changes of nodes, cluster-wide users, \
-                     settings and functions may be lost"
+                    "{}: continues on node {node}; the last changes of nodes, cluster-wide users, \
+                     settings and functions may be lost",
+ mode.choose("meta group", "the member list")
                 );
             };
             let last = self.best(shard).map_or(0, |(_, replica)| replica.last_index());
@@ -201,7 +203,8 @@ impl Plan {
                      snapshot: keys may be old or missing, and transactions and collections incomplete"
                     .to_owned(),
                 (Source::Replica, _) if has_left => format!(
-                    "its copy IS OUTDATED, as the node had left the shard: all writes after its entry {last} ARE LOST"
+                    "its copy IS OUTDATED, as the node had {}: all writes after its entry {last} ARE LOST",
+ mode.choose("left the shard", "given it up")
                 ),
                 (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
                 (Source::Replica, missing) => format!(
@@ -213,7 +216,8 @@ impl Plan {
                 (Source::Nothing, _) => "no copy is left: ALL ITS KEYS ARE LOST".to_owned(),
             };
             let (first, end) = slots.into_inner();
-            format!("shard {shard} (slots {first}-{end}): continues on node {node}; {loss}")
+            let slots = mode.choose(format!(" (slots {first}-{end})"), String::new());
+format!("{}{slots}: continues on node {node}; {loss}", mode.name(ShardId(shard)))
         })
     }
 }

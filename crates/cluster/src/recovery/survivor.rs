@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aryavarth::WriteBatch;
 use aryavarth_replication::engine::forced::{self, Restart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
-use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology};
+use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology, group_name};
 use futures_util::future::join_all;
 
 use super::readmission;
@@ -42,7 +42,7 @@ pub(crate) async fn answer(
         // In a task of its own: a broken connection must not reopen a group that is being changed.
         Request::Force(order, readmitted) => {
             spawn(force(Arc::clone(service), order, readmitted)).await.map_err(|error| {
-                NodeError::System { operation: "recover a shard", detail: error.to_string() }
+                NodeError::System { operation: "recover a replica", detail: error.to_string() }
             })??
         }
     }
@@ -114,12 +114,12 @@ async fn force(
     service.node.stop_group(shard).await?;
     let stopped = Arc::clone(&service);
     let restarted =
-        blocking("recover a shard", move || restart(&stopped, &order, &readmitted)).await;
+        blocking("recover a replica", move || restart(&stopped, &order, &readmitted)).await;
     service.replicas.follow_group(&service.node.reopen_group(shard).await?);
     restarted??;
     service.replicas.note_replicas()?;
     drop(keeping);
-    tracing::warn!("shard {shard} recovered: this node has its only copy");
+    tracing::warn!("{} recovered: this node has its only copy", group_name(shard));
     if shard == META_GROUP
         && let Some(topology) = stored_topology(&service.context.store)?
     {
@@ -137,7 +137,7 @@ fn restart(
     let (shard, excluded) = (ShardId(order.shard), service.node.roster().excluded());
     let is_current = last_entry(&service.data, shard)? == order.last;
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
-        return Err(NodeError::Later(format!("shard {shard} has changed meanwhile")));
+        return Err(NodeError::Later(format!("{} has changed meanwhile", group_name(shard))));
     };
     forced::apply_all(&service.data, shard)?;
     let mut effects = WriteBatch::new();

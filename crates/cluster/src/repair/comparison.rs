@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::Group;
-use aryavarth_topology::{META_GROUP, ShardId};
+use aryavarth_topology::{META_GROUP, ShardId, group_name};
 use tokio::time::Instant;
 
 use super::differences;
@@ -177,7 +177,8 @@ impl Comparer {
         let update = |old| if old == Some(known) { state } else { old };
         if differences::change(service, shard, update).await && state.is_none() {
             tracing::warn!(
-                "node {node} has the same records of shard {shard} as the other replicas again"
+                "node {node} has the same records of {} as the other replicas again",
+                group_name(shard)
             );
         }
         Ok(())
@@ -203,7 +204,8 @@ async fn compare(
     spawn(survey.end());
     if let Ok(Outcome { disputed: Some(key), .. }) = &outcome {
         tracing::error!(
-            "replicas of shard {shard} differ without a majority, and stay as they are: key {key}"
+            "replicas of {} differ without a majority, and stay as they are: key {key}",
+            group_name(ShardId(shard))
         );
     }
     outcome

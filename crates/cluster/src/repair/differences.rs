@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::{NodeId, ShardCount, ShardId};
+use aryavarth_topology::{NodeId, ShardCount, ShardId, group_name, log_group};
 use parking_lot::Mutex;
 
 use crate::context::NodeContext;
@@ -122,7 +122,8 @@ pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) 
     {
         let node = service.knowledge.id();
         tracing::error!(
-            "node {node} serves shard {shard} no more until all its records are compared"
+            "node {node} serves {} no more until all its records are compared",
+            group_name(shard)
         );
     }
 }
@@ -134,7 +135,7 @@ pub(super) async fn hand_over_while_odd(service: Arc<RepairService>, shard: Shar
             && let Some(to) = service.transfers.fitness.successor(&group).await
             && let Err(error) = service.transfers.transfer(shard, to).await
         {
-            tracing::warn!(%shard, %to, %error, "leadership not transferred");
+            log_group!(WARN, shard, %to, %error, "leadership not transferred");
         }
         service.lifetime.rest(INTERVAL).await;
     }

@@ -131,7 +131,7 @@ pub(super) fn later(why: &str) -> NodeError {
 
 pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {
     let leader = group.leadership().borrow().leader.as_ref().map(|leader| leader.node);
-    leader.ok_or_else(|| later("the shard has no leader"))
+    leader.ok_or_else(|| later("there is no leader"))
 }
 
 /// Repairs must not use the space that removals need.

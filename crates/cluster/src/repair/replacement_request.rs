@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_settings::OnCorruption;
-use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology};
+use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology, log_group};
 
 use crate::error::NodeError;
 use crate::files::identity_file::{Phase, is_corrupt};
@@ -96,7 +96,7 @@ impl ReplacementSeeker {
             };
             let shard = group.shard();
             if let Err(error) = self.service.transfers.transfer(shard, to).await {
-                tracing::warn!(%shard, %to, %error, "leadership not transferred to an intact node yet");
+                log_group!(WARN, shard, %to, %error, "leadership not transferred to an intact node yet");
             }
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aryavarth::{Effect, EntryIndex, EntryRef, KvStore, Operation, UnixMillis, WriteBatch};
 use aryavarth_replication::{Group, GroupStatus, MemberRole, ShardData, Timeout};
-use aryavarth_topology::NodeId;
+use aryavarth_topology::{NodeId, group_name};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -130,7 +130,7 @@ pub(super) async fn lead(
     let turn = Arc::clone(service.turns.lock().entry(shard).or_default());
     let turn =
         tokio::time::timeout(service.knowledge.timing().of(APPLY_TIMEOUT), turn.lock_owned());
-    let _turn = turn.await.map_err(|_| later("another repair of the shard takes long"))?;
+    let _turn = turn.await.map_err(|_| later("another repair takes long"))?;
     let watch = group.watch(&keys).ok_or_else(|| later("the node cannot lead a repair now"))?;
     let status = group.status();
     let voters = voters(&status);
@@ -154,7 +154,8 @@ pub(super) async fn lead(
     let ((mut outcome, records), unwritten) = counted.await?;
     for node in outcome.outvoted.iter().copied().map(NodeId) {
         tracing::error!(
-            "node {node} has other records of shard {shard} than the majority; repairing them"
+            "node {node} has other records of {} than the majority; repairing them",
+            group_name(shard)
         );
         service.corruption.counts().outvoted.fetch_add(1, Ordering::Relaxed);
         Request::Outvoted { shard: shard.0 }.send::<()>(service, node).await?;

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, NodeStore, Role};
-use aryavarth_topology::{NodeId, ShardId, Topology};
+use aryavarth_topology::{NodeId, ShardId, Topology, log_group};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -52,8 +52,9 @@ impl Relapses {
         }
         (*count, *last) = (*count + 1, now);
         if *count == MAX_RELAPSES {
-            tracing::error!(
-                %shard,
+            log_group!(
+                ERROR,
+                shard,
                 "replica keeps stopping. Its log may contradict those of other nodes after a disk was rolled \
                  back: save what only this node has (`aryavarth export` on a copy of its directory), remove the \
                  node, and let it join again with a new directory"
@@ -113,7 +114,7 @@ impl ReplicaMaintainer {
                 _ => Ok(()),
             };
             if let Err(error) = outcome {
-                tracing::warn!(%shard, %error, "replica not created or dropped; retrying");
+                log_group!(WARN, shard, %error, "replica not created or dropped; retrying");
             }
         }
     }
@@ -150,7 +151,7 @@ impl ReplicaMaintainer {
         // store was lost.
         self.service.note_replicas()?;
         self.service.follow_group(&group);
-        tracing::info!(%shard, "replica created");
+        log_group!(INFO, shard, "replica created");
         Ok(())
     }
 
@@ -188,14 +189,18 @@ impl ReplicaMaintainer {
         self.service.context.shards.of(shard).set_group(None);
         if outdated_copies::is_needed(&self.service, shard, Some(&led)) {
             if is_served {
-                tracing::info!(%shard, "outdated replica kept until the shard has all its copies");
+                log_group!(
+                    INFO,
+                    shard,
+                    "outdated replica kept until all other copies are complete"
+                );
             }
             return Ok(());
         }
         self.service.node.remove_group(shard).await?;
         drop(keeping);
         self.clear(shard).await?;
-        tracing::info!(%shard, "replica dropped");
+        log_group!(INFO, shard, "replica dropped");
         Ok(())
     }
 
@@ -216,7 +221,7 @@ impl ReplicaMaintainer {
         let _keeping = self.service.lock_changes().await;
         let group = self.service.node.reopen_group(shard).await?;
         self.service.follow_group(&group);
-        tracing::warn!(%shard, "group had stopped; reopened");
+        log_group!(WARN, shard, "group had stopped; reopened");
         Ok(())
     }
 
@@ -226,9 +231,9 @@ impl ReplicaMaintainer {
     async fn clear_left_behind(&self) {
         for shard in self.service.data.left_behind() {
             match self.clear(shard).await {
-                Ok(()) => tracing::info!(%shard, "keys of a dropped replica removed"),
+                Ok(()) => log_group!(INFO, shard, "keys of a dropped replica removed"),
                 Err(error) => {
-                    tracing::warn!(%shard, %error, "keys of a dropped replica not removed yet")
+                    log_group!(WARN, shard, %error, "keys of a dropped replica not removed yet")
                 }
             }
         }
@@ -243,7 +248,7 @@ impl ReplicaMaintainer {
     /// Removes the keys of a shard that has no replica here.
     async fn clear(&self, shard: ShardId) -> Result<(), NodeError> {
         let data = self.service.data.clone();
-        Ok(blocking("remove the keys of a shard", move || data.clear(shard)).await??)
+        Ok(blocking("remove the keys of a replica", move || data.clear(shard)).await??)
     }
 }
 

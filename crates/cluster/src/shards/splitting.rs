@@ -23,7 +23,7 @@ use aryavarth_replication::{
     Basis, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
 };
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot, log_group};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -130,7 +130,7 @@ impl SplitAdopter {
                     self.service.follow_group(&group);
                     tracing::info!(%shard, "replica created by a split");
                 }
-                Err(error) => tracing::error!(%shard, %error, "replica not opened"),
+                Err(error) => log_group!(ERROR, shard, %error, "replica not opened"),
             }
         }
     }

@@ -7,7 +7,7 @@ use aryavarth::limits::MAX_SEGMENT_SIZE;
 use aryavarth::{Effect, Operation, UnixMillis, ValueTag, WriteBatch};
 use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, Database, ShardId};
+use aryavarth_topology::{CHANGES, Database, ShardId, log_group};
 use aryavarth_write_path::{Commands, Note, Recorder};
 
 use super::record::{self, Head, Record};
@@ -75,7 +75,7 @@ impl Recorder for ChangeStream {
                 added.set(changes_head(shard), head.encode());
             }
             None => {
-                tracing::warn!(%shard, "change stream interrupted: a write is not recorded");
+                log_group!(WARN, shard, "change stream interrupted: a write is not recorded");
                 added.remove(changes_head(shard));
             }
         }

@@ -80,11 +80,11 @@ struct Receiving {
 
 /// Entries after the base arrived before the last chunk, or the group has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the shard's log is past the snapshot")]
+#[error("the replica's log is past the snapshot")]
 pub(crate) struct Overtaken;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("another snapshot of this shard is being received")]
+#[error("another snapshot is being received")]
 pub(crate) struct Busy;
 
 impl Gate {

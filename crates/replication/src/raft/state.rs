@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use aryavarth_raft::{Idle, Membership, Obstacle, Output, Reply, Response};
+use aryavarth_topology::group_name;
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
@@ -130,7 +131,7 @@ impl State {
             && self.role() == Role::Leader
             && !self.raft.members().is_only_voter(self.raft.node())
         {
-            tracing::warn!("shard {shard}: disk stalled; this node steps down");
+            tracing::warn!("{}: disk stalled; this node steps down", group_name(shard));
             self.raft.resign();
         }
         self.raft.tick();
@@ -233,15 +234,16 @@ impl State {
                     self.writes.push(write);
                 }
                 Output::SteppedDown(obstacle) => {
-                    tracing::warn!("shard {shard}: {obstacle}; this node steps down");
+                    tracing::warn!("{}: {obstacle}; this node steps down", group_name(shard));
                     self.could_not_commit |= obstacle == Obstacle::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
                 // The follower may have voted, or acknowledged entries that no other node has.
                 Output::Lost { follower, entry } => tracing::error!(
-                    "node {follower} lost acknowledged log entries (shard {shard}, entry {}): its disk was probably \
+                    "node {follower} lost acknowledged log entries ({}, entry {}): its disk was probably \
                      restored from an older copy, and writes may be lost. Never restore a node's directory: move it away \
                      and let the node join again",
+                    group_name(shard),
                     entry.index.0
                 ),
             }

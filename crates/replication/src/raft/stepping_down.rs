@@ -11,6 +11,7 @@
 //! A leader that cannot read an entry steps down, because the next leader may have a good copy.
 //! After the purge, this node sends a snapshot to any follower that needs the entry.
 
+use aryavarth_topology::group_name;
 use std::time::Duration;
 
 use crate::entry_log::EntryIndex;
@@ -45,14 +46,20 @@ pub(crate) async fn purge_corrupt_entries(group: Group) {
     let shard = group.shard();
     match group.purge(EntryIndex(u64::MAX)).await {
         Ok(()) => tracing::warn!(
-            "shard {shard}: corrupt log entries purged; followers that need them are sent a snapshot"
+            "{}: corrupt log entries purged; followers that need them are sent a snapshot",
+            group_name(shard)
         ),
-        Err(error) => tracing::error!("shard {shard}: corrupt log entries not purged: {error}"),
+        Err(error) => {
+            tracing::error!("{}: corrupt log entries not purged: {error}", group_name(shard))
+        }
     }
 }
 
 pub(crate) async fn step_down(group: &Group) {
     if let Err(error) = group.step_down().await {
-        tracing::warn!("shard {}: no other node has become leader yet: {error}", group.shard());
+        tracing::warn!(
+            "{}: no other node has become leader yet: {error}",
+            group_name(group.shard())
+        );
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_raft::Response;
+use aryavarth_topology::group_name;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
@@ -63,7 +64,11 @@ impl Inlet {
         let (inputs, mut queued) = mpsc::channel(INPUTS);
         runtime::spawn(async move {
             if let Err(status) = incoming.run(replica, &mut queued).await {
-                tracing::warn!("shard {shard}: snapshot not installed: {}", status.message());
+                tracing::warn!(
+                    "{}: snapshot not installed: {}",
+                    group_name(shard),
+                    status.message()
+                );
             }
         });
         Ok(Inlet { id, inputs })

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::Result;
+use aryavarth_topology::group_name;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -77,5 +78,5 @@ pub(super) fn start(
 }
 
 pub(super) fn log_unreadable(shard: ShardId, error: &aryavarth::Error) {
-    tracing::error!("shard {shard}: snapshot not sent, records cannot be read: {error}");
+    tracing::error!("{}: snapshot not sent, records cannot be read: {error}", group_name(shard));
 }

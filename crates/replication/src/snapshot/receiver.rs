@@ -41,7 +41,7 @@ impl Listener {
             return Err(invalid("the first part of a snapshot must be its header"));
         };
         let replica = self.replica_for(NodeId(sent.from), sent.shard);
-        let replica = replica.ok_or_else(|| Status::not_found("no replica of this shard here"))?;
+        let replica = replica.ok_or_else(|| Status::not_found("no such replica here"))?;
         let head = Head {
             leader: NodeId(sent.from),
             term: Term(sent.term),

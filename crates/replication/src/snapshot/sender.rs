@@ -235,7 +235,9 @@ impl Outgoing {
                 match reader.recv().await {
                     Some(Read::Chunk(chunk)) => self.unconfirmed.push_back(chunk),
                     Some(Read::End) => self.reader = None,
-                    None => return Err(Status::aborted("the shard was split, or cannot be read")),
+                    None => {
+                        return Err(Status::aborted("the replica was split, or cannot be read"));
+                    }
                 }
                 continue;
             };

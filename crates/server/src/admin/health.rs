@@ -6,7 +6,7 @@ use aryavarth::Fullness;
 use aryavarth_cluster::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
 use aryavarth_data::Data;
 use aryavarth_replication::{Group, Role};
-use aryavarth_topology::META_GROUP;
+use aryavarth_topology::{META_GROUP, Mode};
 use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
@@ -123,13 +123,15 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     if view.for_clients().is_none() {
         return Some("node belongs to no cluster yet".to_owned());
     }
+    let mode = view.topology.as_ref().map_or(Mode::Sharded, |topology| topology.mode());
+    let replicas = |count: usize| mode.choose(format!("{count} replicas"), "replica".to_owned());
     let is_stopped = |group: &Group| group.leadership().borrow().role == Role::Stopped;
     let stopped = cluster.shards.groups().filter(|(_, group)| is_stopped(group)).count();
     if stopped > 0 {
         let member = cluster.member();
         return Some(match member.is_some_and(|member| member.is_disk_full()) {
-            true => format!("{stopped} replicas stopped; free space on its disk"),
-            false => format!("{stopped} replicas stopped; see the log of this node"),
+            true => format!("{} stopped; free space on its disk", replicas(stopped)),
+            false => format!("{} stopped; see the log of this node", replicas(stopped)),
         });
     }
     let leaderless: Vec<String> = cluster
@@ -145,15 +147,20 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
     let advice = if has_majorities { String::new() } else { format!(": {LOST_MAJORITY_ADVICE}") };
     match leaderless.len() {
-        0 if behind > 0 => Some(format!("{behind} replicas have yet to catch up")),
+        0 if behind > 0 => {
+            Some(format!("{} {} yet to catch up", replicas(behind), mode.choose("have", "has")))
+        }
         0 if cluster.is_behind_others() => {
-            Some("replicas behind their leaders; see `aryavarth cluster status`".to_owned())
+            let what = mode.choose("replicas behind their leaders", "behind the leader");
+            Some(format!("{what}; see `aryavarth cluster status`"))
         }
         0 => {
             let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
             let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
-            Some(format!("leader of shard {shard} unreachable from this node"))
+            let leader = mode.choose(format!("leader of shard {shard}"), "leader".to_owned());
+            Some(format!("{leader} unreachable from this node"))
         }
+        _ if mode == Mode::Replicated => Some(format!("no leader{advice}")),
         _ if are_few => Some(format!("no leader of shards {}{advice}", leaderless.join(" "))),
         number => Some(format!("no leader of {number} shards{advice}")),
     }

@@ -8,14 +8,15 @@ use aryavarth_replication::{GroupStatus, Role};
 use serde_json::{Value, json};
 
 use super::metrics::behind;
+use crate::one_server;
 
-pub(super) fn object(cluster: &Clustered) -> Value {
+pub(super) fn object(cluster: &Clustered, is_sharded: bool) -> Value {
     let view = cluster.views.newest();
     let topology = view.topology.as_deref();
     let replicas: Vec<GroupStatus> =
         cluster.shards.groups().map(|(_, group)| group.status()).collect();
     let led = replicas.iter().filter(|of| of.leadership.role == Role::Leader).count();
-    json!({
+    let object = json!({
         "cluster": topology.map(|topology| topology.cluster().to_string()),
         "epoch": topology.map(|topology| topology.epoch().0),
         "node": view.myself.map(|node| node.0),
@@ -23,7 +24,8 @@ pub(super) fn object(cluster: &Clustered) -> Value {
         "held": replicas.len(),
         "led": led,
         "replicas": replicas.iter().map(replica).collect::<Vec<Value>>(),
-    })
+    });
+    if is_sharded { object } else { one_server::node_status(object) }
 }
 
 fn replica(status: &GroupStatus) -> Value {

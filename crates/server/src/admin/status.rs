@@ -79,7 +79,7 @@ fn server_object(server: &Server) -> Map<String, Value> {
         _ => Map::new(),
     };
     if let Some(cluster) = &server.cluster {
-        object.insert("cluster".to_owned(), shards::object(cluster));
+        object.insert("cluster".to_owned(), shards::object(cluster, server.data.is_sharded()));
     }
     object
 }

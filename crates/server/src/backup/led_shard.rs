@@ -8,7 +8,7 @@ use aryavarth::Term;
 use aryavarth_backup::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
 use aryavarth_data::changes::{Change, Page, Position, Query, ReadError, Start};
 use aryavarth_resp::Command;
-use aryavarth_topology::{Database, ShardId};
+use aryavarth_topology::{Database, ShardId, group_name, log_group};
 use aryavarth_values::catalog;
 use aryavarth_write_path::{QueueId, QueueIds};
 
@@ -113,12 +113,12 @@ impl<'s> LedShard<'s> {
         };
         // The replica may have been removed meanwhile.
         self.check()?;
-        tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
+        log_group!(INFO, self.id, keys, %position, "keys copied for a full backup");
         Ok(Some(Copied { position, time, slots, settings: settings_of_data(&self.server.config) }))
     }
 
     fn failed(&self, error: impl Display) -> Error {
-        Error::Server(format!("cannot read shard {}: {error}", self.id))
+        Error::Server(format!("cannot read {}: {error}", group_name(self.id)))
     }
 }
 
@@ -182,7 +182,7 @@ impl Shard for LedShard<'_> {
         if let Some(copied) = self.copy_on(Basis::Snapshot, pieces)? {
             return Ok(copied);
         }
-        tracing::warn!(shard = %self.id, "snapshot ended; the full backup reads a copy of the store");
+        log_group!(WARN, self.id, "snapshot ended; the full backup reads a copy of the store");
         pieces.restart();
         self.copy_on(Basis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use aryavarth_cluster::{NoBackup, ShardBackup};
 use aryavarth_connections::session::dump::{Next, ShardDump};
 use aryavarth_resp::Command;
-use aryavarth_topology::Database;
+use aryavarth_topology::{Database, Mode};
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -94,7 +94,10 @@ fn take(
     server.data.check_backups(shards).map_err(io::Error::other)?;
     // After a power failure, the backup must not have changes that the store has lost.
     server.data.sync().map_err(io::Error::other)?;
-    tracing::info!(shards = shards.len(), ?basis, "backup of shards started");
+    match Mode::of_process() {
+        Mode::Sharded => tracing::info!(shards = shards.len(), ?basis, "backup of shards started"),
+        Mode::Replicated => tracing::info!(?basis, "backup started"),
+    }
     Ok(dump)
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
 use aryavarth_cluster::{Authority, Clustered, clock};
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{ShardId, log_group};
 
 use super::led_shard::LedShard;
 use super::{Destination, TICK, history, now};
@@ -83,9 +83,9 @@ impl Shipping {
         let shipped = self.ship_or_leave_history(root, shard);
         match (&shipped, std::mem::replace(&mut self.is_failing, shipped.is_err())) {
             (Err(error), false) => {
-                tracing::warn!(shard = %shard.id, %error, "backup of the log failed")
+                log_group!(WARN, shard.id, %error, "backup of the log failed")
             }
-            (Ok(_), true) => tracing::info!(shard = %shard.id, "backup of the log continues"),
+            (Ok(_), true) => log_group!(INFO, shard.id, "backup of the log continues"),
             _ => {}
         }
         backups.failures.fetch_add(shipped.is_err().into(), Ordering::Relaxed);
@@ -149,7 +149,7 @@ impl Shipping {
             archive.set_writer(number, Writer { generation, ..first })?;
         }
         if is_new {
-            tracing::info!(shard = %shard.id, history = id, "backup of the log started");
+            log_group!(INFO, shard.id, history = id, "backup of the log started");
         }
         self.log = Some(log);
         Ok(shipped)

@@ -47,7 +47,7 @@ pub(crate) fn admit_clients(
             || shutdown.is_requested_within(POLL_INTERVAL)
         {
             if has_entries {
-                tracing::warn!("meta group has no leader: using the last known cluster-wide users");
+                tracing::warn!("no leader is known: using the last known cluster-wide users");
             }
             break;
         }

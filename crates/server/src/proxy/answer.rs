@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_the_leader_decides_whether_requests_are_sent_again() {
-        let error = "-TRYAGAIN Leadership of this shard changed; nothing was written\r\n";
+        let error = "-TRYAGAIN Leadership changed; nothing was written\r\n";
         let answer = |may_retry| response(PeerReplies { bytes: error.into(), may_retry });
         assert_eq!(reason_to_retry(&answer(true)).as_deref(), Some(error));
         assert_eq!(answer(false), error, "a script has returned it");

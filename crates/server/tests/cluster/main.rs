@@ -38,6 +38,7 @@ mod long_commands;
 mod lost_majority;
 mod migration;
 mod object_storage;
+mod one_server;
 mod one_template;
 mod partitions;
 mod random_faults;

@@ -9,7 +9,7 @@ use crate::replicated::{ask, connect, expect, roles};
 /// Indexes are added for this long, so that a rebuild outlasts a handover on any machine.
 const BUILD_TIME: Duration = Duration::from_secs(20);
 const DOCUMENTS: usize = 200;
-const ELECTED: &str = "elected leader of shard 1 ";
+const ELECTED: &str = "elected leader (term";
 
 /// Returns the number of indexes.
 fn fill(cluster: &TestCluster, leader: usize) -> usize {

@@ -110,6 +110,9 @@ def sharded_cluster(tab, nodes):
 
 def follower_of_replicated_server(tab, nodes):
     tab.shows("Replicated server")
+    expect(tab.rows("Nodes").filter(has_text="leader")).to_have_count(1)
+    expect(tab.rows("Nodes").filter(has_text="follower")).to_have_count(2)
+    expect(tab.main).not_to_contain_text(re.compile("shard|meta", re.IGNORECASE))
     tab.log_in()
     create(tab, "passed on", "string", {"Value": "to the leader"})
     assert nodes[0].run("GET", "passed on") == b"to the leader"
@@ -120,5 +123,6 @@ def follower_of_replicated_server(tab, nodes):
     tab.open("Events")
     number = leader.number()
     leader.stop()
-    expect(event(tab, rf"node [^{number}] elected leader of shard")).to_be_visible()
+    expect(event(tab, rf"node [^{number}] elected leader of the data")).to_be_visible()
+    expect(tab.main).not_to_contain_text(re.compile("shard|meta", re.IGNORECASE))
     tab.shows(f"Node {number} is unreachable. Its newest events are missing.")

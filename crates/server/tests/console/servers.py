@@ -98,7 +98,7 @@ def start_nodes(start, name, mode):
 def await_cluster(nodes):
     def is_complete():
         status = nodes[0].cluster()
-        has_copies = all(len(shard["copies"]["live"]) == 3 for shard in status["shards"])
+        has_copies = all(len(shard["copies"]["live"]) == 3 for shard in status.get("shards", [status]))
         return status["state"] == "ok" and status["moves"] == 0 and has_copies
 
     wait_for("each shard has three copies", is_complete)

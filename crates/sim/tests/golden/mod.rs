@@ -45,6 +45,7 @@
 //! !exists 2 /node/segments       whether its disk has this file, or one below it
 //! !launch 2                      starts a node without waiting for it; a later !start waits
 //! !status                        the state of the cluster, as the node in use shows it
+//! !problems                      the problems of this status, and why the node is not ready
 //! !advice                        the steps that this status advises
 //! !log text                      the warnings and errors of all nodes that contain this text
 //! !slowest                       the longest wait for a reply since the last !slowest

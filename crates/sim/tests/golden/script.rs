@@ -135,6 +135,7 @@ impl Session {
                 return format!("{}\n", summary.expect("the node runs"));
             }
             "!advice" => return self.advice(),
+            "!problems" => return self.problems(),
             "!differences" => return self.differences(),
             "!admin" => return self.request(rest),
             "!recover" => return self.recover(None),
@@ -207,6 +208,16 @@ impl Session {
             }
         }
         String::new()
+    }
+
+    fn problems(&mut self) -> String {
+        let machine = self.machine();
+        let show = |server: &SimServer| {
+            let problems = server.summary()?.problems.into_iter().map(|it| it.what + "\n");
+            let readiness = server.readiness_problem().map(|why| format!("not ready: {why}\n"));
+            Some(problems.chain(readiness).collect())
+        };
+        self.cluster().inspect(machine, show).flatten().expect("the node runs")
     }
 
     fn advice(&mut self) -> String {

@@ -13,9 +13,13 @@ const MAX_PAUSE: Duration = Duration::from_millis(500);
 const MAX_ROUNDS: usize = 5;
 
 impl TestCluster {
-    /// The status, as a node reports it.
+    /// Returns the status as a node reports it, with all Raft groups.
     pub fn status(&self, node: usize) -> Option<serde_json::Value> {
-        match Connection::open(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()? {
+        match Connection::open(self.address(node))
+            .ok()?
+            .ask(&["CLUSTER", "STATUS", "GROUPS"])
+            .ok()?
+        {
             Reply::Bulk(bytes) => serde_json::from_slice(&bytes).ok(),
             _ => None,
         }

@@ -104,6 +104,19 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns the group whose replicas or leader this change concerns, if it concerns only one.
+    pub fn shard(&self) -> Option<ShardId> {
+        match self {
+            Change::BeginMove { shard, .. }
+            | Change::FinishMove { shard, .. }
+            | Change::AbortMove { shard, .. }
+            | Change::AdoptVoters { shard, .. }
+            | Change::Split { shard, .. }
+            | Change::PinLeader { shard, .. } => Some(*shard),
+            _ => None,
+        }
+    }
+
     pub fn set_leader_zone(zone: Option<&Zone>) -> Change {
         Change::SetSetting {
             name: LEADER_ZONE_SETTING.to_owned(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Mode;
 use aryavarth_topology::status::{ClusterStatus, NodeStatus};
 use serde_json::json;
 
@@ -148,6 +149,7 @@ fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
 /// `cluster recover`
 pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
+    let mode = mode_of(&mut link);
     // The node waits for lost nodes, and has a timeout for each step.
     link.set_timeout(None);
     let command = cmd("CLUSTER").arg("RECOVER");
@@ -171,7 +173,8 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
             context.command_line().words(&format!("cluster recover --confirm {code}"))
         ),
         None => format!(
-            "Recovered. These shards have one copy until enough nodes have joined: see {}",
+            "Recovered. {} one copy until enough nodes have joined: see {}",
+            mode.choose("These shards have", "The server has"),
             show_status(context)
         ),
     };
@@ -183,7 +186,9 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
 pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     link.ask(&cmd("CLUSTER").arg("REBALANCE"), Effect::Writes)?;
-    output.result(&json!({"done": true}), "leaders are spread over the nodes again")
+    let text = mode_of(&mut link)
+        .choose("leaders are spread over the nodes again", "the leader is no longer pinned");
+    output.result(&json!({"done": true}), text)
 }
 
 /// `cluster enable-sharding`
@@ -214,10 +219,14 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
 /// `cluster transfer`
 pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    let id = find(&look(&mut link)?, &arguments.node)?.id;
+    let status = look(&mut link)?;
+    let id = find(&status, &arguments.node)?.id;
     let shard = arguments.shard.to_ascii_uppercase();
     if shard != "ALL" && shard.parse::<u16>().is_err() {
-        return Err(usage("the shard must be a number or `all`"));
+        return Err(usage(status.mode.choose(
+            "the shard must be a number or `all`",
+            "a replicated server has one leader: name only the node",
+        )));
     }
     link.ask(&cmd("CLUSTER").arg("TRANSFER").arg(&shard).number(id), Effect::Writes)?;
     output.result(&json!({"node": id}), &format!("node {id} leads"))
@@ -228,8 +237,17 @@ pub(super) fn factor(arguments: &Factor, context: &Context, output: &mut Output)
     let mut link = connect(context)?;
     let factor = &arguments.factor;
     link.ask(&cmd("CLUSTER").arg("REPLICATION-FACTOR").arg(factor), Effect::Writes)?;
-    let text = format!("each shard will have {factor} replicas if there are enough nodes");
+    let subject = mode_of(&mut link).choose("each shard", "the server");
+    let text = format!("{subject} will have {factor} replicas if there are enough nodes");
     output.result(&json!({"replication_factor": factor}), &text)
+}
+
+/// Returns the mode of a node, to choose the wording of a message. Unlike the status, this needs no other node.
+fn mode_of(link: &mut Link) -> Mode {
+    match link.info("cluster") {
+        Ok(info) if info.get("cluster_enabled") == Some("0") => Mode::Replicated,
+        _ => Mode::Sharded,
+    }
 }
 
 /// Sends an order about a node, and returns the node's id. `how` is an optional last word.
@@ -262,7 +280,7 @@ fn show_status(context: &Context) -> CommandLine {
 fn node_left(status: &ClusterStatus, id: u64) -> Option<String> {
     let node = status.nodes.iter().find(|node| node.id == id)?;
     (node.shards > 0).then(|| {
-        let replicas = counted(node.shards as u64, "replica");
+        let replicas = counted(status.mode.choose(node.shards as u64, 1), "replica");
         format!("node {id} still has {replicas}")
     })
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::status::{ClusterStatus, Condition};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{connect, tables};
 use crate::arguments::Status as Arguments;
@@ -21,9 +23,12 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     loop {
-        let json = ask(&mut link)?;
-        let status = parse(&json)?;
-        let text = if output.style() == Style::Json { json } else { tables::show(&status) };
+        let json = ask(&mut link, &[])?;
+        let state = parse::<Heading>(&json)?.state;
+        let text = match output.style() {
+            Style::Json => json,
+            _ => tables::show(&with_groups(&mut link, &json)?),
+        };
         if arguments.watch && output.style() == Style::Text {
             output.line(&format!("{CLEAR}{text}"))?;
         } else {
@@ -31,7 +36,7 @@ pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output)
         }
         output.flush()?;
         if !arguments.watch {
-            return verdict(status.summary.state);
+            return verdict(state);
         }
         std::thread::sleep(INTERVAL);
     }
@@ -46,8 +51,9 @@ fn verdict(state: Condition) -> Result<()> {
     }
 }
 
-pub(super) fn ask(link: &mut Link) -> Result<String> {
-    match link.ask(&cmd("CLUSTER").arg("STATUS"), Effect::Reads)? {
+fn ask(link: &mut Link, options: &[&str]) -> Result<String> {
+    let command = options.iter().copied().fold(cmd("CLUSTER").arg("STATUS"), Command::arg);
+    match link.ask(&command, Effect::Reads)? {
         Value::Bulk(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Value::Simple(text) | Value::Verbatim { text, .. } => Ok(text),
         other => Err(Failure::new(
@@ -58,10 +64,27 @@ pub(super) fn ask(link: &mut Link) -> Result<String> {
 }
 
 pub fn look(link: &mut Link) -> Result<ClusterStatus> {
-    parse(&ask(link)?)
+    let json = ask(link, &[])?;
+    with_groups(link, &json)
 }
 
-fn parse(json: &str) -> Result<ClusterStatus> {
+/// The fields that distinguish the two forms of the status, and decide the exit code.
+#[derive(Deserialize)]
+struct Heading {
+    #[serde(default)]
+    state: Condition,
+    shards: Option<IgnoredAny>,
+}
+
+/// Returns the status in `json`, or asks again if it is that of a replicated server, which lists its groups only on request.
+fn with_groups(link: &mut Link, json: &str) -> Result<ClusterStatus> {
+    match parse::<Heading>(json)?.shards {
+        Some(_) => parse(json),
+        None => parse(&ask(link, &["GROUPS"])?),
+    }
+}
+
+fn parse<T: DeserializeOwned>(json: &str) -> Result<T> {
     serde_json::from_str(json).map_err(|error| {
         Failure::new(Exit::Refused, format!("invalid status of the cluster: {error}"))
     })

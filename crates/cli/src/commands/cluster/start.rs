@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
 use aryavarth_client::Address;
+use aryavarth_topology::ShardId;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -328,7 +329,8 @@ fn await_healthy(
                 if active >= running && status.is_stable() {
                     return true;
                 }
-                let voters = status.shards.iter().map(|shard| shard.voters.len()).sum::<usize>();
+                let shown = status.shards.iter().filter(|it| status.mode.shows(ShardId(it.shard)));
+                let voters = shown.map(|shard| shard.voters.len()).sum::<usize>();
                 format!("{active} of {running} nodes have joined; {voters} voting replicas")
             }
             Err(_) => format!("starting node {}", first.number),

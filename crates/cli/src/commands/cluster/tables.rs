@@ -3,9 +3,11 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use aryavarth_topology::Mode;
 use aryavarth_topology::shared::SharedStatus;
-use aryavarth_topology::status::{ClusterStatus, Missing, NodeStatus, ShardStatus, Upgrade};
+use aryavarth_topology::status::{
+    ClusterStatus, Missing, NodeRole, NodeStatus, ShardStatus, Upgrade,
+};
+use aryavarth_topology::{Mode, ShardId};
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 
 use crate::output::counted;
@@ -185,18 +187,15 @@ fn roles(status: &ClusterStatus, text: &mut String) {
     let mut table = Table::new(&[
         "NODE", "ROLE", "STATE", "CLIENTS", "NODES", "ZONE", "BEHIND", "KEYS", "DISK", "VERSION",
     ]);
-    let Some(data) = status.shards.last() else { return };
+    let Some(data) = status.replicated_data() else { return };
     for node in &status.nodes {
-        let role = match data.leader == Some(node.id) {
-            true if data.pinned == Some(node.id) => "leader (pinned)",
-            true => "leader",
-            false if data.voters.contains(&node.id) => "follower",
-            false if data.learners.contains(&node.id) => "copying",
-            false => "no copy",
+        let role = match data.role_of(node.id) {
+            NodeRole::Leader if data.pinned == Some(node.id) => "leader (pinned)".to_owned(),
+            role => role.to_string(),
         };
         table.row(vec![
             format!("{}{}", node.id, if node.myself { "*" } else { "" }),
-            role.to_owned(),
+            role,
             state(node),
             node.client.clone(),
             node.peer.clone(),
@@ -283,11 +282,13 @@ fn moves(status: &ClusterStatus, text: &mut String) {
             || !shard.learners.is_empty()
     };
     let mut first = true;
-    for shard in status.shards.iter().filter(moving) {
+    for shard in
+        status.shards.iter().filter(moving).filter(|it| status.mode.shows(ShardId(it.shard)))
+    {
         if std::mem::take(&mut first) {
             text.push_str("\nUnder way:\n");
         }
-        let _ = write!(text, "  shard {}:", shard.shard);
+        let _ = write!(text, "  {}:", status.mode.name(ShardId(shard.shard)));
         if !shard.moving.add.is_empty() {
             let _ = write!(text, " to {}", list(&shard.moving.add));
         }

@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_move_outlasts_an_election_at_its_target_but_not_a_refusal() {
-        let election = Some("TRYAGAIN Leadership of a shard changed; some of its keys may remain");
+        let election = Some("TRYAGAIN Leadership changed; some keys may remain");
         assert!(!is_final(election, FAILED_AFTER));
         assert!(is_final(election, ELECTED_WITHIN));
         assert!(is_final(Some("WRONGPASS invalid username-password pair"), FAILED_AFTER));

@@ -202,7 +202,7 @@ impl Target {
                 std::thread::sleep(RETRY_DELAY);
             }
         }
-        Err(Failure::new(Exit::Unreachable, format!("{}: no node leads shard 1", self.link.name())))
+        Err(Failure::new(Exit::Unreachable, format!("{}: no leader is known", self.link.name())))
     }
 
     /// Calls `visit` with a connection that only concerns one node, for each node.

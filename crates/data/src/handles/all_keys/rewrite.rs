@@ -24,8 +24,7 @@ const STEP_BYTES: usize = 4 << 20;
 const COPIES: usize = 2;
 
 /// The reply if the leadership of a shard was lost meanwhile.
-const LOST: CommandError =
-    CommandError::text("TRYAGAIN Leadership of a shard changed; some of its keys may remain");
+const LOST: CommandError = CommandError::text("TRYAGAIN Leadership changed; some keys may remain");
 
 /// The shards that this node leads, with their terms. The holder must have locked all keys.
 #[derive(PartialEq, Eq)]

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 
 use super::Console;
 use super::json::{Answer, Json, Refusal};
+use crate::one_server;
 
 /// How long an answer is reused. It comes from the leader of the meta group, which browsers must not
 /// be able to keep busy.
@@ -41,5 +42,5 @@ fn status(cluster: Option<&Clustered>) -> Status {
     let Some(cluster) = cluster else { return Ok(Value::Null) };
     let node = cluster.node.get().ok_or("The node is starting.")?;
     let status = node.status().map_err(|error| error.to_string())?;
-    serde_json::to_value(status).map_err(|error| error.to_string())
+    one_server::cluster_status(&status).map_err(|error| error.to_string())
 }

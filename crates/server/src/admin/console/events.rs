@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::{ClusterView, Summary, clock};
-use aryavarth_topology::{NodeId, NodeSet, Outage, Reachability, Replicas, ShardId, Topology};
+use aryavarth_topology::{
+    Mode, NodeId, NodeSet, Outage, Reachability, Replicas, ShardId, Topology,
+};
 use serde_json::{Value, json};
 
 use super::Console;
@@ -73,7 +75,14 @@ impl Found {
         self.events.push(Event { time, tone, text, shards: BTreeSet::new() });
     }
 
-    fn add_shard(&mut self, tone: &str, text: String, shard: ShardId) {
+    /// Adds an event of a group, whose name completes `text`.
+    fn add_shard(&mut self, mode: Mode, tone: &str, text: String, shard: ShardId) {
+        if mode == Mode::Replicated {
+            if mode.shows(shard) {
+                self.add(tone, format!("{text} {}", mode.name(shard)));
+            }
+            return;
+        }
         let at = self.events.iter().position(|event| event.text == text).unwrap_or_else(|| {
             self.add(tone, text);
             self.events.len() - 1
@@ -123,13 +132,14 @@ impl Watch {
             compare_reachability(old, &new, found);
             compare_problems(&old.summary, &new.summary, found);
         }
+        let mode = new.topology.as_ref().map(|topology| topology.mode()).unwrap_or_default();
         for (&shard, &leader) in &new.leaders {
             if self.leaders.insert(shard, leader).is_some_and(|last| last != leader) {
-                found.add_shard(INFO, format!("node {leader} elected leader of"), shard);
+                found.add_shard(mode, INFO, format!("node {leader} elected leader of"), shard);
             }
         }
         if let Some(old) = &self.view {
-            compare_outages(old, &new, found);
+            compare_outages(mode, old, &new, found);
         }
         self.view = Some(new);
     }
@@ -153,22 +163,28 @@ fn compare_nodes(old: &Topology, new: &Topology, found: &mut Found) {
 }
 
 fn compare_replicas(old: &Topology, new: &Topology, found: &mut Found) {
+    let mode = new.mode();
     let arriving = |group: &Replicas| -> NodeSet {
         group.running.as_ref().map(|step| step.add.clone()).unwrap_or_default()
     };
     for (shard, group) in new.groups() {
         let Some(before) = old.replicas(shard) else {
-            found.add_shard(INFO, "a split created".to_owned(), shard);
+            found.add_shard(mode, INFO, "a split created".to_owned(), shard);
             continue;
         };
         for node in arriving(group).difference(&arriving(before)) {
-            found.add_shard(INFO, format!("move begun: node {node} gets a copy of"), shard);
+            found.add_shard(mode, INFO, format!("move begun: node {node} gets a copy of"), shard);
         }
         for node in group.voters.difference(&before.voters) {
-            found.add_shard(INFO, format!("move done: node {node} has a copy of"), shard);
+            found.add_shard(mode, INFO, format!("move done: node {node} has a copy of"), shard);
         }
         for node in before.voters.difference(&group.voters) {
-            found.add_shard(INFO, format!("move done: node {node} dropped its copy of"), shard);
+            found.add_shard(
+                mode,
+                INFO,
+                format!("move done: node {node} dropped its copy of"),
+                shard,
+            );
         }
     }
 }
@@ -186,17 +202,17 @@ fn compare_reachability(old: &ClusterView, new: &ClusterView, found: &mut Found)
     }
 }
 
-fn compare_outages(old: &ClusterView, new: &ClusterView, found: &mut Found) {
+fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut Found) {
     for (shard, outage) in new.outages.iter().filter(|(it, why)| old.outages.get(*it) != Some(*why))
     {
         let text = match outage {
             Outage::Electing => "down: no leader of",
             Outage::NoMajority => "down: no majority of",
         };
-        found.add_shard(BAD, text.to_owned(), *shard);
+        found.add_shard(mode, BAD, text.to_owned(), *shard);
     }
     for shard in old.outages.keys().filter(|shard| !new.outages.contains_key(*shard)) {
-        found.add_shard(GOOD, "available again:".to_owned(), *shard);
+        found.add_shard(mode, GOOD, "available again:".to_owned(), *shard);
     }
 }
 
@@ -253,13 +269,17 @@ pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: u
         }
     }
     let row = |Merged { first, reports }: &Merged<'_>| {
-        json!({
+        let mut row = json!({
             "time": first.time,
             "tone": first.tone,
             "text": first.text,
-            "shards": reports.values().flatten().collect::<BTreeSet<_>>(),
             "seen_by": reports.keys().flatten().collect::<Vec<_>>(),
-        })
+        });
+        let shards: BTreeSet<_> = reports.values().flatten().collect();
+        if !shards.is_empty() {
+            row["shards"] = json!(shards);
+        }
+        row
     };
     merged.iter().rev().take(most).map(row).collect()
 }
@@ -321,7 +341,12 @@ mod tests {
         let short = |it: &Value| json!([it["time"], it["shards"], it["seen_by"]]);
         assert_eq!(
             merged.as_array().unwrap().iter().map(short).collect::<Value>(),
-            json!([[60_000, [], [2]], [5000, [], [1]], [2000, [1, 2], [1, 2]], [1000, [], [1, 2]]])
+            json!([
+                [60_000, null, [2]],
+                [5000, null, [1]],
+                [2000, [1, 2], [1, 2]],
+                [1000, null, [1, 2]]
+            ])
         );
     }
 }

@@ -173,6 +173,11 @@ fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandErro
     let number = parse_integer(word)?;
     let shard = u16::try_from(number).ok().map(ShardId);
     shard.filter(|shard| *shard == META_GROUP || shards.is_open(*shard)).ok_or_else(|| {
+        if !cx.server().data.is_sharded() {
+            return CommandError::text(
+                "ERR A replicated server has one leader: name only ALL and the node",
+            );
+        }
         let numbers: Vec<_> = shards.shards().map(|shard| shard.to_string()).collect();
         let numbers = numbers.join(" ");
         CommandError::new(format!("ERR Unknown shard: they are {META_GROUP} {numbers}"))

@@ -34,6 +34,7 @@ use slots::{count_keys_in_slot, get_keys_in_slot};
 use crate::cluster_wide::compare;
 use crate::command::Command;
 use crate::command::server::followers::Following;
+use crate::one_server;
 use crate::run::ServerContext;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -174,11 +175,15 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for a value of N bytes",
         )
         .arguments(&[arg::KEY]),
-    Command::new("cluster|status", status).arity(2).flags("admin stale no_multi").docs(
-        "Reports all nodes and shards for operators, as JSON",
-        "7.2.0",
-        "O(N) for N nodes and shards",
-    ),
+    Command::new("cluster|status", status)
+        .arity(-2)
+        .flags("admin stale no_multi")
+        .docs(
+            "Reports all nodes and shards for operators, as JSON",
+            "7.2.0",
+            "O(N) for N nodes and shards",
+        )
+        .arguments(&[arg::token("groups", "GROUPS").optional()]),
     Command::new("cluster|drain", drain)
         .arity(-3)
         .flags("admin noscript stale no_multi")
@@ -482,16 +487,25 @@ fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// `CLUSTER STATUS`
-fn status(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+/// `CLUSTER STATUS [GROUPS]`. With `GROUPS`, a replicated server lists its Raft groups as a sharded cluster does.
+fn status(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    cx.offload(reply, |server, reply| {
+    let lists_groups = match args.len() {
+        2 => false,
+        3 if args.is(2, "GROUPS") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
         let mut status = node.status().map_err(CommandError::of_node)?;
         status.configuration =
             Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
-        let text = serde_json::to_vec(&status).map_err(CommandError::because)?;
-        reply.bulk(&text);
+        let json = if lists_groups {
+            serde_json::to_value(&status)
+        } else {
+            one_server::cluster_status(&status)
+        };
+        reply.bulk(json.map_err(CommandError::because)?.to_string().as_bytes());
         Ok(())
     })
 }

@@ -7,18 +7,15 @@ const REFUSED: &[(&str, &str)] = &[
         "shards own the slots, and are split and moved by themselves: see CLUSTER REBALANCE, \
          TRANSFER and DRAIN",
     ),
-    (
-        "failover",
-        "shards elect their leaders by themselves; CLUSTER TRANSFER has another node lead",
-    ),
+    ("failover", "leaders are elected automatically; CLUSTER TRANSFER has another node lead"),
     ("forget", "nodes are removed for all by CLUSTER REMOVE"),
-    ("replicate", "shards choose their replicas by themselves: see CLUSTER REPLICATION-FACTOR"),
+    ("replicate", "replicas are placed automatically: see CLUSTER REPLICATION-FACTOR"),
     (
         "reset",
         "a node leaves for good by CLUSTER DRAIN and CLUSTER REMOVE, and joins with an empty directory",
     ),
     ("saveconfig", "what a node knows of its cluster is on disk before it is acted upon"),
-    ("bumpepoch set-config-epoch", "the meta group counts the changes of the topology by itself"),
+    ("bumpepoch set-config-epoch", "the changes of the topology are counted automatically"),
     ("slot-stats", "keys are not counted by slot: see CLUSTER COUNTKEYSINSLOT"),
 ];
 

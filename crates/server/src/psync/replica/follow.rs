@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_client::{ConnectionError, RdbLength};
 use aryavarth_settings::{LiveConfig, Switch};
-use aryavarth_topology::Database;
+use aryavarth_topology::{Database, group_name};
 use aryavarth_values::append_only::CommandsError;
 use aryavarth_values::rdb::RdbError;
 
@@ -21,6 +21,7 @@ use super::round::Round;
 use super::stream::Stream;
 use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::proxy::replay::{self, Duty};
+use crate::proxy::replicated::SHARD;
 use crate::psync::position::{Fit, Position};
 use crate::rdb_files::{Flushes, Refused, cause_of};
 use crate::server::Server;
@@ -116,7 +117,7 @@ impl Duty for AsReplica<'_> {
     fn check(&self) -> Result<(), String> {
         match self.server.cluster.as_deref().is_none_or(|it| cluster_mark::leads(it, self.term)) {
             true => Ok(()),
-            false => Err("this node does not lead shard 1".to_owned()),
+            false => Err(format!("this node does not lead {}", group_name(SHARD))),
         }
     }
 

@@ -16,10 +16,12 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_cluster::{Clustered, clock};
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_topology::group_name;
 
 use super::cluster_mark::{self, ClusterMark, Pace};
 use super::{INCOMPLETE, Order, Source, expiry};
 use crate::proxy::replicated::Leadership;
+use crate::proxy::replicated::SHARD;
 use crate::replacement;
 use crate::server::Server;
 
@@ -136,7 +138,7 @@ impl Supervisor<'_> {
         if let Some((source, term)) = &self.duty
             && self.leadership.term() != Some(*term)
         {
-            tracing::warn!(%source, "source no longer followed: leadership of shard 1 lost");
+            tracing::warn!(%source, "source no longer followed: leadership of {} lost", group_name(SHARD));
         }
         let (replica, server) = (&self.server.replica, self.server);
         let mut thread = replica.thread.lock();

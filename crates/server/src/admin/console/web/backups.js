@@ -32,14 +32,15 @@ function bar(spans, now) {
 
 function details({ id, spans, fulls, full_count: count }, now) {
   const spanRow = (span) => [utc(firstSecond(span)), utc(span[1]), format.span((span[1] - span[0]) / 1000)];
-  const fullRow = ([time, shard, state]) => [utc(time), shard, badge(state, state === "complete" ? "good" : "warn")];
+  const hasShards = fulls.some(([, shard]) => shard > 1);
+  const fullRow = ([time, shard, state]) => [utc(time), ...(hasShards ? [shard] : []), badge(state, state === "complete" ? "good" : "warn")];
   return [
     spans.length > 0 && bar(spans, now),
     spans.length > 1 && h("p", { class: "hint" }, "The backup has gaps. The times between these spans cannot be restored."),
     table(`Restorable times of ${id}`, ["From (UTC)", "To (UTC)", ">Length"], spans.toReversed().map(spanRow),
-      "Nothing can be restored yet: each shard needs a complete full backup, and its log."),
+      "Nothing can be restored yet: that takes a complete full backup of all data, and its log."),
     h("details", null, h("summary", null, format.counted(count, "full backup"), count > fulls.length && `; the newest ${fulls.length}`),
-      table(`Full backups of ${id}`, ["As of (UTC)", "Shard", "State"], fulls.map(fullRow), "")),
+      table(`Full backups of ${id}`, ["As of (UTC)", ...(hasShards ? ["Shard"] : []), "State"], fulls.map(fullRow), "")),
   ];
 }
 

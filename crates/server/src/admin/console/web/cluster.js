@@ -15,8 +15,10 @@ function nodeState(node) {
   return badge(node.sight + since, "bad");
 }
 
+const nameOf = (node) => (node.myself ? `${node.id} (this node)` : node.id);
+
 const nodeRow = (node) => [
-  node.myself ? `${node.id} (this node)` : node.id, nodeState(node), node.client, node.zone ?? "–", node.version ?? "–",
+  nameOf(node), nodeState(node), node.client, node.zone ?? "–", node.version ?? "–",
   format.count(node.shards), format.count(node.leads), format.count(node.keys), format.size(node.disk_bytes),
 ];
 
@@ -33,14 +35,30 @@ function shardRow({ shard, slots, leader, copies, moving, lag }) {
   ];
 }
 
+const versionOf = (status) =>
+  `cluster version ${status.cluster_version}` + (status.upgrade ? ` (upgrade to ${status.upgrade.to} not finalized)` : "");
+
+function replicatedDetails(status) {
+  const { copies, lag } = status;
+  const row = (node) => [
+    nameOf(node), node.role.replace("-", " "), nodeState(node), node.client, node.zone ?? "–", node.version ?? "–",
+    node.id in lag ? format.count(lag[node.id]) : "–", format.count(node.keys), format.size(node.disk_bytes),
+  ];
+  return [
+    h("h2", null, "Replicated server"),
+    note([format.counted(status.nodes.length, "node"), `${copies.live.length} of ${copies.wanted} copies`, versionOf(status)].join(" · ")),
+    table("Nodes", ["Node", "Role", "State", "Address", "Zone", "Version", ">Lag in entries", ">Keys", ">Disk"], status.nodes.map(row)),
+  ];
+}
+
 export function clusterDetails(status) {
+  if (status.mode === "replicated") return replicatedDetails(status);
   const nodes = ["Node", "State", "Address", "Zone", "Version", ">Replicas", ">Leads", ">Keys", ">Disk"];
   const shards = ["Shard", "Slots", "Leader", "Copies", "Remarks", ">Lag in entries"];
   return [
-    h("h2", null, status.mode === "replicated" ? "Replicated server" : "Cluster"),
+    h("h2", null, "Cluster"),
     note([format.counted(status.nodes.length, "node"), `replication factor ${status.replication_factor}`,
-      `cluster version ${status.cluster_version}` + (status.upgrade ? ` (upgrade to ${status.upgrade.to} not finalized)` : ""),
-      `${format.counted(status.moves, "move")} under way`].join(" · ")),
+      versionOf(status), `${format.counted(status.moves, "move")} under way`].join(" · ")),
     table("Nodes", nodes, status.nodes.map(nodeRow)),
     h("details", null, h("summary", null, format.counted(status.shards.length - 1, "shard"), " and the meta group"),
       table("Shards", shards, status.shards.map(shardRow))),

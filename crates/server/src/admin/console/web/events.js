@@ -14,7 +14,7 @@ function named(numbers) {
   return [shards.length > 0 && list, numbers.includes(0) && "the meta group"].filter(Boolean).join(" and ");
 }
 
-const sentence = ({ text, shards }) => `${text} ${named(shards)}`.trim();
+const sentence = ({ text, shards = [] }) => `${text} ${named(shards)}`.trim();
 
 export const missingNodes = (nodes, what) => nodes.filter(({ problem }) => problem).map(({ id, problem }) =>
   h("p", { class: "hint" }, `Node ${id} ${problem}. Its newest ${what} are missing.`));

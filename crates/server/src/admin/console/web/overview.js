@@ -42,6 +42,10 @@ const SCOPES = {
 // Each node reports the keys of its copies.
 function keysOf(cluster) {
   if (!cluster) return ["–"];
+  if (cluster.mode === "replicated") {
+    const complete = cluster.nodes.find(({ id }) => id === (cluster.leader ?? cluster.copies.live[0]));
+    return complete ? [format.count(complete.keys), `on node ${complete.id}`] : ["–"];
+  }
   const shards = cluster.shards.filter(({ shard }) => shard !== 0);
   const hasAll = ({ id, sight }) => sight === "reachable" && shards.every(({ copies }) => copies.live.includes(id));
   const complete = cluster.nodes.find(hasAll);

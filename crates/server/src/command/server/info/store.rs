@@ -6,6 +6,7 @@ use aryavarth::Fullness;
 use aryavarth_cluster::Standings;
 use aryavarth_data::handles::all_keys::{self, KeyCounts};
 use aryavarth_settings::Switch;
+use aryavarth_topology::Mode;
 
 use super::Page;
 use super::process::percentile;
@@ -232,7 +233,9 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
         page.line("aryavarth_cluster_node", node);
         page.line("aryavarth_cluster_epoch", topology.epoch());
         page.line("aryavarth_cluster_nodes", topology.nodes().len());
-        page.line("aryavarth_cluster_shards", topology.shards().count());
+        if topology.mode() == Mode::Sharded {
+            page.line("aryavarth_cluster_shards", topology.shards().count());
+        }
     }
     page.line("aryavarth_cluster_led", led);
     page.line("aryavarth_cluster_followed", followed);
