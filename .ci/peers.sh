@@ -228,6 +228,12 @@ cluster_clients() {
     applications/cluster-clients "$PROGRAMS/aryavarth-server"
 }
 
+role_clients() {
+    need_programs python3
+    build_programs
+    applications/role-clients "$PROGRAMS/aryavarth-server"
+}
+
 real_sentinels() {
     need_programs python3
     need_redis_releases

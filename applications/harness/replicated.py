@@ -16,6 +16,7 @@ class Machine:
         self.log = log
         self.port = free_port()
         self.sentinel_port = free_port()
+        self.forward_port = free_port()
         self.url = f"redis://127.0.0.1:{self.port}"
         self.sentinel_url = f"redis://127.0.0.1:{self.sentinel_port}"
         self.commands = []
@@ -69,6 +70,7 @@ class Aryavarth(Replicated):
         for machine, peer in zip(self.machines, peers):
             command = [program, "--replicated", "--dir", machine.directory, "--addr", f"127.0.0.1:{machine.port}"]
             command += ["--peer-addr", peer, "--sentinel-port", machine.sentinel_port, "--admin-address", ""]
+            command += ["--forward-port", machine.forward_port]
             machine.commands = [command + (["--init"] if peer == peers[0] else ["--join", peers[0]])]
 
     def status(self, leader):

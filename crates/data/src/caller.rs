@@ -61,10 +61,15 @@ impl ClientFlags {
         self.is_at_forward_port.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the client has connected to `forward-port`, on this node or on the follower that passed it on.
+    pub fn is_at_forward_port(&self) -> bool {
+        self.is_at_forward_port.load(Ordering::Relaxed)
+    }
+
     /// How its commands for the shards of other nodes are handled.
     #[inline]
     pub fn routing(&self, data: &Data) -> Routing {
-        match self.is_at_forward_port.load(Ordering::Relaxed) {
+        match self.is_at_forward_port() {
             true => Routing::Forward,
             false => data.config.hot().routing(),
         }
@@ -73,8 +78,7 @@ impl ClientFlags {
     /// Whether a client that [expects all shards](ClientFlags::expects_all_shards) may be a cluster
     /// client after all, which would add up the replies of all nodes.
     pub fn may_ask_each_node(&self) -> bool {
-        self.has_sent_cluster_command.load(Ordering::Relaxed)
-            && !self.is_at_forward_port.load(Ordering::Relaxed)
+        self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_at_forward_port()
     }
 
     pub fn note_forwarded(&self) {

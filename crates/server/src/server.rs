@@ -51,7 +51,7 @@ use crate::consumers::Consumers;
 use crate::jobs::Jobs;
 use crate::loading::Loading;
 use crate::proxy::relay::Relay;
-use crate::proxy::replicated::Replicated;
+use crate::proxy::replicated::{Followed, Replicated};
 use crate::proxy::watch::ParkedWatches;
 use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::{LinkState, Replica};
@@ -300,6 +300,17 @@ impl Server {
         self.clients.reset_totals();
         self.data.reset_evicted_keys();
         self.primary.syncs.reset();
+    }
+
+    /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this client that its node follows one.
+    ///
+    /// At `forward-port` every node reports `master`, because some clients send no writes to a replica and a load balancer
+    /// may give them any node. While the whole server follows a Redis, it refuses writes, and reports the true roles.
+    pub(crate) fn reported_leader(&self, session: &Session) -> Option<Followed> {
+        let replicated = self.replicated.as_ref()?;
+        let is_master =
+            session.client().flags().is_at_forward_port() && !self.replica.refuses_writes();
+        if is_master { None } else { replicated.followed(session) }
     }
 
     // --- who may write ---

@@ -251,7 +251,7 @@ settings! {
         /// Redis Cluster), forward (for clients without cluster support)
         "routing" routing: Routing = Routing::Redirect, Live;
         /// A further port, for clients without cluster support: it forwards whatever `routing` says,
-        /// and has TLS if `tls-port` is set; 0 for none
+        /// and every node of a replicated server reports `master` there. It has TLS if `tls-port` is set; 0 for none
         "forward-port" forward_port: u16 = 0, [0, 65_535] "", Restart;
         /// How a leader makes sure that it still leads before it answers a read: lease (relies on
         /// clocks that run at about the same rate), read-index (asks a majority)

@@ -19,6 +19,9 @@
   {{- $_ := set $settings (eq (include "aryavarth.architecture" .) "cluster" | ternary "cluster" "replicated") true -}}
   {{- $_ := set $settings "cluster-secret-file" "/secrets/cluster/secret" -}}
 {{- end -}}
+{{- if include "aryavarth.isReplicated" . -}}
+  {{- $_ := set $settings "forward-port" 6380 -}}
+{{- end -}}
 {{- if include "aryavarth.hasSentinel" . -}}
   {{- $_ := set $settings "sentinel-port" 26379 -}}
   {{- $_ := set $settings "sentinel-name" (list .Values.sentinel.masterSet) -}}

@@ -14,12 +14,16 @@
 {{- if ne (include "aryavarth.architecture" .) "standalone" }}true{{ end -}}
 {{- end -}}
 
+{{- define "aryavarth.isReplicated" -}}
+{{- if eq (include "aryavarth.architecture" .) "replication" }}true{{ end -}}
+{{- end -}}
+
 {{- define "aryavarth.hasSentinel" -}}
-{{- if and .Values.sentinel.enabled (eq (include "aryavarth.architecture" .) "replication") }}true{{ end -}}
+{{- if and .Values.sentinel.enabled (include "aryavarth.isReplicated" .) }}true{{ end -}}
 {{- end -}}
 
 {{- define "aryavarth.hasLeaderService" -}}
-{{- if and .Values.leaderService.enabled (eq (include "aryavarth.architecture" .) "replication") }}true{{ end -}}
+{{- if and .Values.leaderService.enabled (include "aryavarth.isReplicated" .) }}true{{ end -}}
 {{- end -}}
 
 {{/* The domain of the names of the pods. */}}

@@ -9,6 +9,9 @@ spec:
   ingress:
     - ports:
         - port: 6379
+        {{- if include "aryavarth.isReplicated" . }}
+        - port: 6380
+        {{- end }}
         {{- if include "aryavarth.hasSentinel" . }}
         - port: 26379
         {{- end }}

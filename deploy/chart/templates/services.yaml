@@ -9,7 +9,8 @@ spec:
   loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
   {{- end }}
   ports:
-    - {name: tcp-redis, port: {{ int $service.ports.redis }}, targetPort: redis}
+    {{- /* At the port `forward`, every pod of a replicated server reports the role `master`. */}}
+    - {name: tcp-redis, port: {{ int $service.ports.redis }}, targetPort: {{ include "aryavarth.isReplicated" .root | empty | ternary "redis" "forward" }}}
   selector:
     {{- include "aryavarth.selector" .root | nindent 4 }}
     {{- if eq .suffix "-leader" }}

@@ -89,6 +89,9 @@ spec:
           env: {{- include "aryavarth.environment" . | trim | nindent 12 }}
           ports:
             - {name: redis, containerPort: 6379}
+            {{- if include "aryavarth.isReplicated" . }}
+            - {name: forward, containerPort: 6380}
+            {{- end }}
             - {name: admin, containerPort: 9121}
             {{- if $isClustered }}
             - {name: peer, containerPort: 16379}

@@ -89,8 +89,8 @@ def the_network_policy_opens_only_what_is_needed():
     assert open_ports(pods["kv-aryavarth"], closed) == {6379, 16379}
     for labels in {"kv-aryavarth-client": "true"}, pods["kv-aryavarth-drain"], pods["kv-aryavarth-restore"]:
         assert open_ports(labels, closed) == {6379}, labels
-    assert open_ports({}, "replicas=3") == {6379, 26379}
-    assert open_ports({}, "metrics.enabled=true") == {6379, 9121, 26379}
+    assert open_ports({}, "replicas=3") == {6379, 6380, 26379}
+    assert open_ports({}, "metrics.enabled=true") == {6379, 6380, 9121, 26379}
 
 
 def the_package_has_no_tests():

@@ -156,6 +156,7 @@ def replicated(release):
     status = release.await_nodes(3)
     assert {node["zone"] for node in status["nodes"]} == {"a"}, status["nodes"]
     check_service_monitor(release)
+    assert all("role:master" in str(release.ask(login, "INFO", "replication")) for _ in range(20))
     release.write(service=release.client(login), leader=release.client(login, f"{NAME}-leader"),
                   sentinel=Client(through_sentinel((release.host(f"{NAME}-sentinel"), 26379)), login))
     with release.step("upgrade"):

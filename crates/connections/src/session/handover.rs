@@ -22,6 +22,8 @@ pub struct Handover {
     login: Option<(Vec<u8>, PasswordDigest)>,
     /// Whether the follower has accepted the client as `default` without a password.
     is_anonymous: bool,
+    /// Whether the client has connected to the follower's `forward-port`, whose number may differ from the leader's.
+    is_at_forward_port: bool,
 }
 
 const LOGIN_REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -43,6 +45,7 @@ impl Handover {
             "user": session.login.last_seen().name(),
             "password": session.login.password().map(ToString::to_string),
             "anonymous": session.login_state == LoginState::Done && session.login.password().is_none(),
+            "forward_port": session.client.flags().is_at_forward_port(),
         });
         state.to_string().into_bytes()
     }
@@ -68,6 +71,7 @@ impl Handover {
             names: Names { name, library, library_version, user: String::new() },
             login: password.map(|password| (user, password)),
             is_anonymous: state["anonymous"] == true,
+            is_at_forward_port: state["forward_port"] == true,
         })
     }
 
@@ -87,6 +91,9 @@ impl Handover {
         session.use_leader(term);
         session.read_from(ReadFrom::Leader);
         session.is_tunnelled = true;
+        if self.is_at_forward_port {
+            session.client.flags().note_forward_port();
+        }
         session.select(self.database);
         session.speak(self.protocol);
         session.client.set_names(|names| {

@@ -264,7 +264,7 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         b"standalone"
     });
     reply.bulk(b"role");
-    let followed = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session));
+    let followed = cx.server().reported_leader(cx.session);
     let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.field("modules").array(0);

@@ -149,6 +149,7 @@ impl Connections {
         let choice = IdChoice { kept, node: self.server.data.replicated_node() };
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
         if let Origin::Network { local, .. } = client.origin()
+            && kept.is_none()
             && local.port() == self.server.config.current().forward_port
         {
             client.flags().note_forward_port();
@@ -163,6 +164,8 @@ impl Connections {
         }
         if self.server.replicated.is_some()
             && self.server.config.current().replica_reads == ReplicaReads::Local
+            // There the node claims to be the master, so its reads must be current.
+            && !session.client().flags().is_at_forward_port()
             && !matches!(session.client().origin(), Origin::Node(_))
         {
             session.read_from(ReadFrom::Local);

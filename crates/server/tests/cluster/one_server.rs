@@ -3,7 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually, eventually_some, free_port};
+use aryavarth_testkit::{
+    Connection, TestCluster, Timeouts, eventually, eventually_some, free_port,
+};
 use serde_json::Value;
 
 use crate::replicated::{ask, connect, roles};
@@ -16,19 +18,23 @@ struct Operator {
 
 #[track_caller]
 fn assert_plain(text: &str) {
-    // Redis has this field of `INFO`, and some commands, with the word in their names.
-    let text = text.to_lowercase().replace("pubsubshard", "");
-    let words = text.split(|it: char| !it.is_alphanumeric());
-    let mut words = words.filter(|word| !word.is_empty());
+    let text = text.to_lowercase();
+    let mut words = text.split(|it: char| !it.is_alphanumeric());
     let found = words.find(|word| ["shard", "shards", "meta", "slots"].contains(word));
     assert_eq!(found, None, "in: {text}");
+}
+
+fn host_of(cluster: &TestCluster) -> String {
+    cluster.address(0).rsplit_once(':').unwrap().0.to_owned()
 }
 
 impl Operator {
     fn start() -> Operator {
         let mut cluster =
-            TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(&["--replicated"]);
-        let admin_addresses = Vec::from_iter((0..3).map(|_| format!("127.0.0.1:{}", free_port())));
+            TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&["--replicated"]);
+        let host = host_of(&cluster);
+        let admin_addresses =
+            Vec::from_iter((0..3).map(|_| format!("{host}:{}", free_port(&host))));
         for (node, address) in admin_addresses.iter().enumerate() {
             cluster.configure(node, &["--admin-address", address]);
         }
@@ -60,7 +66,7 @@ impl Operator {
         eventually_some(expected, || {
             let status = self.run(node, "status");
             self.run(node, "status --json");
-            for path in ["/readyz", "/status", "/api/cluster", "/api/events"] {
+            for path in ["/readyz", "/status", "/api/events"] {
                 self.page(node, path);
             }
             assert_plain(&ask(&mut connect(&self.cluster, node), "INFO"));
@@ -70,6 +76,7 @@ impl Operator {
 }
 
 #[test]
+#[ignore = "long; `.ci/run full` runs it"]
 fn operators_never_read_of_shards_or_the_meta_group() {
     let mut operator = Operator::start();
     let [first, second, third] = roles(&operator.cluster);
@@ -82,7 +89,7 @@ fn operators_never_read_of_shards_or_the_meta_group() {
     );
     let json: Value = serde_json::from_str(&operator.page(second, "/api/cluster")).unwrap();
     assert_eq!(json["voters"].as_array().unwrap().len(), 3, "{json}");
-    assert_eq!(json["nodes"][first]["role"], "leader", "{json}");
+    assert_eq!(json["leader"], first_id, "{json}");
 
     for (line, expected) in [
         (format!("drain {third_id}"), "the server would have 1 copy instead of 3"),
@@ -109,7 +116,7 @@ fn operators_never_read_of_shards_or_the_meta_group() {
 
     operator.cluster.kill(third);
     operator.await_status(first, ": down");
-    assert!(operator.page(first, "/readyz").contains("no leader"));
+    eventually("the node is ready", || operator.page(first, "/readyz").contains("no leader"));
     operator.run(first, &format!("remove {third_id} --lost"));
     let plan = operator.run(first, "recover");
     let (_, code) = plan.split_once("--confirm ").unwrap_or_else(|| panic!("no code: {plan}"));
@@ -119,5 +126,33 @@ fn operators_never_read_of_shards_or_the_meta_group() {
 
     for node in 0..3 {
         assert_plain(&operator.cluster.log(node));
+    }
+}
+
+#[test]
+fn every_node_reports_master_at_its_forward_port() {
+    let settings = &["--replicated", "--replica-reads", "local"];
+    let mut cluster = TestCluster::plan(3, None).with(settings);
+    let host = host_of(&cluster);
+    let ports = [(); 3].map(|()| free_port(&host).to_string());
+    for (node, port) in ports.iter().enumerate() {
+        cluster.configure(node, &["--forward-port", port]);
+    }
+    let cluster = cluster.begun();
+    let [leader, ..] = roles(&cluster);
+    let claims_master = |connection: &mut Connection| {
+        [("ROLE", "[master"), ("INFO replication", "role:master"), ("HELLO 2", "role master")]
+            .map(|(line, master)| ask(connection, line).contains(master))
+    };
+    for (node, port) in ports.iter().enumerate() {
+        let mut forwarding = Connection::open(&format!("{host}:{port}")).unwrap();
+        let mut ordinary = connect(&cluster, node);
+        // A follower answers the first round itself, and has passed the connections on for the second.
+        for _ in 0..2 {
+            assert_eq!(claims_master(&mut forwarding), [true; 3]);
+            assert_eq!(claims_master(&mut ordinary), [node == leader; 3]);
+            let count = ask(&mut ordinary, "INCR count");
+            assert_eq!(ask(&mut forwarding, "GET count"), count);
+        }
     }
 }

@@ -54,7 +54,7 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
         reply.integer(cx.server().replica.offset(&followed).map_or(-1, |offset| offset as i64));
         return Ok(());
     }
-    if let Some(followed) = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session)) {
+    if let Some(followed) = cx.server().reported_leader(cx.session) {
         let (host, port) = followed.host_and_port();
         reply.array(5);
         reply.bulk(b"slave");

@@ -195,7 +195,7 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         (cx.server(), cx.data().refusal(), cx.data().awaited_keys());
     let samples_keys = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && all_keys::samples_deadlines(&server.data);
-    let followed = server.replicated.as_ref().and_then(|it| it.followed(cx.session));
+    let followed = server.reported_leader(cx.session);
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         let page = Page { text: String::new(), refused, awaited_keys, followed };
         reply.verbatim(&filled(page, server, &names));
