@@ -1,11 +1,16 @@
 //! The progress of loading the files of a Redis, or of a replacement of all data, and what clients may do meanwhile.
 
+mod key_views;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use aryavarth_cluster::clock;
 use aryavarth_connections::session::staging::Staging;
+use aryavarth_data::handles::access::KeyView;
 use parking_lot::Mutex;
+
+use self::key_views::KeyViews;
 
 /// The text of the mark of a replacement: its header and its catalog.
 pub(crate) type MarkParts = (String, Arc<String>);
@@ -16,13 +21,24 @@ pub enum Access {
     #[default]
     Full,
     ReadOnly,
+    /// They read the new data through this view, while it takes the place of the old data.
+    ReadNew(KeyView),
     /// They get `-LOADING`.
     None,
+}
+
+impl Access {
+    /// Returns whether the databases hold neither all old data nor all new data.
+    fn is_incomplete(self) -> bool {
+        matches!(self, Access::ReadNew(_) | Access::None)
+    }
 }
 
 #[derive(Debug, Default)]
 pub struct Loading {
     is_active: Arc<AtomicBool>,
+    refuses_clients: Arc<AtomicBool>,
+    pub(crate) views: KeyViews,
     /// When the last load ended, in milliseconds since 1970.
     pub ended: AtomicU64,
     pub total_bytes: AtomicU64,
@@ -43,6 +59,18 @@ pub struct Loading {
 }
 
 impl Loading {
+    /// Returns whether clients get `-LOADING` for their reads.
+    #[inline]
+    pub fn refuses_clients(&self) -> bool {
+        self.refuses_clients.load(Ordering::Relaxed)
+    }
+
+    /// Returns the flag behind [`refuses_clients`](Loading::refuses_clients).
+    pub fn refusal_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.refuses_clients)
+    }
+
+    /// Returns whether the databases are incomplete, so that they must not be saved or copied.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
@@ -54,20 +82,32 @@ impl Loading {
         self.is_replacing.load(Ordering::Relaxed)
     }
 
-    /// Gives clients the access that `current` returns. Returns true if they get `-LOADING` from now on.
+    /// Gives clients the access that `current` returns. Returns true if the databases are incomplete from now on.
     pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
         let mut access = self.access.lock();
         let (old, new) = (*access, current());
         let new = if self.is_withheld() { Access::None } else { new };
         *access = new;
-        if new == Access::None && old != new {
-            self.begin(0);
+        if old == new {
+            return false;
         }
+        let begins = new.is_incomplete() && !old.is_incomplete();
+        if begins {
+            self.activate(0);
+        }
+        if new == Access::None {
+            self.refuses_clients.store(true, Ordering::Relaxed);
+        }
+        // The view changes last, so that the writes which have waited for it are treated as usual.
         self.is_replacing.store(new != Access::Full, Ordering::Relaxed);
-        if old == Access::None && old != new {
+        if old.is_incomplete() && !new.is_incomplete() {
             self.end();
         }
-        new == Access::None && old != new
+        self.views.set(if let Access::ReadNew(view) = new { view } else { KeyView::Database });
+        if old == Access::None {
+            self.refuses_clients.store(false, Ordering::Relaxed);
+        }
+        begins
     }
 
     /// Clients get `-LOADING` from the next [`restrict`](Loading::restrict) on, whatever that says.
@@ -106,6 +146,11 @@ impl Loading {
 
     /// Refuses clients from now on.
     pub fn begin(&self, total_bytes: u64) {
+        self.activate(total_bytes);
+        self.refuses_clients.store(true, Ordering::Relaxed);
+    }
+
+    fn activate(&self, total_bytes: u64) {
         self.reset(total_bytes);
         self.began.store(clock::wall().as_secs(), Ordering::Relaxed);
         self.is_active.store(true, Ordering::Relaxed);
@@ -128,6 +173,7 @@ impl Loading {
             self.ended.store(clock::wall_millis().0, Ordering::Relaxed);
         }
         self.is_active.store(false, Ordering::Relaxed);
+        self.refuses_clients.store(false, Ordering::Relaxed);
         if let Some(call) = at_end.take() {
             call();
         }

@@ -36,6 +36,17 @@ pub enum ReadClock {
     Running,
 }
 
+/// Where a command finds its keys while all data is being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyView {
+    /// In its database, as at all other times.
+    Database,
+    /// In the [staged](Database::staged) twin of its database, while the old keys are being removed.
+    Staged,
+    /// In the staged twin or else in the database, while the new keys are being moved from the one to the other.
+    StagedOrMoved,
+}
+
 pub struct DataAccess<'s> {
     pub data: &'s Data,
     pub reader: Reader<'s>,
@@ -49,6 +60,8 @@ pub struct DataAccess<'s> {
     pub database: Database,
     /// The keyspace of that database, from which `reader` reads.
     pub keyspace: &'s Keyspace,
+    /// Where the current command looks up keys. Scans and writes always use `keyspace`.
+    pub view: KeyView,
     /// Private, because a thread must interrupt `reader` while it waits for a queue.
     guard: QueueGuard<'s>,
     pub lookups: &'s Lookups,
@@ -115,6 +128,7 @@ impl<'s> DataAccess<'s> {
             snapshot: None,
             database: Database::FIRST,
             keyspace: &data.store,
+            view: KeyView::Database,
             guard: QueueGuard::new(&data.write_queues),
             source: Source::Single,
             records_lock: None,

@@ -14,7 +14,7 @@ use super::context::{Context, LARGE, Mode, Value};
 use super::copies::copy;
 use crate::error::{CommandError, CommandResult, Needs};
 use crate::eviction::Kept;
-use crate::handles::access::{DataAccess, is_hidden};
+use crate::handles::access::{DataAccess, KeyView, is_hidden};
 
 impl Context<'_, '_> {
     /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be
@@ -138,9 +138,41 @@ impl Context<'_, '_> {
         self.find_part(key, Some(ValuePart::Start), take)
     }
 
-    /// `part` is `None` for the whole value.
+    /// Looks up a key in the keyspaces of the command's [`KeyView`]. `part` is `None` for the whole value.
+    ///
+    /// A key that is being moved is written to its database before it is removed from the staged twin. A lookup in the
+    /// opposite order therefore finds it at any time, without a lock.
     #[inline(always)]
     fn find_part<R>(
+        &mut self,
+        key: &[u8],
+        part: Option<ValuePart<'_>>,
+        mut take: impl FnMut(EntryRef<'_>, usize) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let database = self.access.database;
+        let view = self.access.view;
+        let mut reads_staged =
+            view != KeyView::Database && self.access.data.databases.staged(database).is_some();
+        if reads_staged {
+            self.access.select(database.staged());
+        } else if view == KeyView::Staged {
+            return Ok(None);
+        }
+        // A loop, so that the lookup is inlined only once.
+        loop {
+            let found = self.find_in_selected(key, part, &mut take);
+            if !std::mem::take(&mut reads_staged) {
+                return found;
+            }
+            self.access.select(database);
+            if view == KeyView::Staged || !matches!(found, Ok(None)) {
+                return found;
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn find_in_selected<R>(
         &mut self,
         key: &[u8],
         part: Option<ValuePart<'_>>,

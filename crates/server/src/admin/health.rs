@@ -81,7 +81,7 @@ impl Health {
             let problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: Phase::Ending, trouble: None, problem };
         }
-        if server.loading.is_active() {
+        if server.loading.refuses_clients() {
             return Health { phase: Phase::Starting, trouble: None, problem: None };
         }
         let problem = find_problem(&server);

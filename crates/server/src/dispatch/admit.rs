@@ -27,7 +27,7 @@ impl Turn<'_> {
     /// The order of the checks decides which error a client gets.
     #[inline(always)]
     pub(super) fn admit(
-        &self,
+        &mut self,
         session: &mut Session,
         spec: &'static Registered,
         args: Args<'_>,
@@ -47,10 +47,16 @@ impl Turn<'_> {
         {
             return Err(MASTER_DOWN.into());
         }
-        if server.loading.is_active() && !runs_while_loading(spec) && !session.sender().is_trusted()
+        // A replacement serves reads, but nothing that saves or copies the incomplete databases.
+        if server.loading.is_active()
+            && (server.loading.refuses_clients() || spec.flags.contains(Flags::ADMIN))
+            && !runs_while_loading(spec)
+            && !session.sender().is_trusted()
         {
             return Err(LOADING.into());
         }
+        // Before the check of writes, which would refuse them until this node learns that a restore has ended.
+        self.choose_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.sender())?;
             if server.lacks_replicas() && !session.sender().is_trusted() {

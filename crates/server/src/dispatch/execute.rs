@@ -48,6 +48,9 @@ impl Turn<'_> {
         args: Args<'_>,
         place: Place,
     ) -> Result<Ran, Halt> {
+        if self.has_outdated_view(session, spec) {
+            return Err(Wait::Until(clock::monotonic()).into());
+        }
         let data = self.access.data;
         let start = output.end();
         let protocol = session.protocol();
@@ -68,11 +71,25 @@ impl Turn<'_> {
         let is_cut = reply.is_cut();
         data.memory().hand_over(&reply);
         let depends = context.call.depends;
-        let after = context.after;
+        let after = match context.after {
+            // A transaction of an operator may itself wait for a replacement.
+            After::Job(job) if !matches!(class, Some(Class::Administration)) => {
+                After::Job(self.pin_view(session, spec, job))
+            }
+            after => after,
+        };
         self.end_run(session, place);
         if let Err(CommandError::Again(needs)) = result {
             self.discard_run(session, output, start);
             return Err(provide(needs, session).into());
+        }
+        // No step of a replacement has run while a writer held its queue.
+        if !place.is_writer
+            && !matches!(after, After::Task)
+            && self.has_outdated_view(session, spec)
+        {
+            self.discard_run(session, output, start);
+            return Err(Wait::Until(clock::monotonic()).into());
         }
         if is_cut && result.is_ok() {
             output.truncate(start);

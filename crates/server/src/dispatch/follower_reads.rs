@@ -34,8 +34,14 @@ impl RoutedRequest<'_, '_> {
             _ => self.server.config.current().replica_max_staleness.0,
         };
         let local = cluster.shards.of(shard);
-        let fresh = local.age().is_some_and(|age| age <= most);
-        if fresh || self.session.waiting_mut().take_confirmation(shard) {
+        // During a replacement of all data, the view is correct only for a replica that has caught up since it began.
+        let view_age = self.server.loading.views.age();
+        let age = local.age();
+        let is_fresh = age.is_some_and(|age| age <= most.min(view_age));
+        if is_fresh
+            || self.session.waiting_mut().take_confirmation(shard)
+                && age.is_none_or(|age| age <= view_age)
+        {
             return Route::Here(NeededLeadership::None);
         }
         let waited = retry_soon(&self.server.data, self.session);

@@ -28,6 +28,7 @@ mod locked_keys;
 pub(crate) mod node_host;
 mod obstacle;
 mod permit;
+mod replacing;
 mod replicated;
 mod reply;
 mod route;

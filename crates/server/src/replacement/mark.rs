@@ -10,6 +10,7 @@ use aryavarth_connections::clients::UnblockReply;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::access::KeyView;
 use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
 use aryavarth_topology::{Database, NodeId};
 use base64::Engine;
@@ -121,7 +122,8 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
         match mark.as_ref().map(|mark| mark.phase) {
             None | Some(Phase::Discarding) => Access::Full,
             Some(Phase::Preparing | Phase::Staging) => Access::ReadOnly,
-            Some(Phase::Removing | Phase::Moving) => Access::None,
+            Some(Phase::Removing) => Access::ReadNew(KeyView::Staged),
+            Some(Phase::Moving) => Access::ReadNew(KeyView::StagedOrMoved),
         }
     });
     if has_begun_loading {

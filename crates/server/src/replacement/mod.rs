@@ -3,17 +3,20 @@
 //! ```text
 //!  phase of the mark   Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ no mark
 //!  the staged keys     discarded    loaded                                  moved to the databases
-//!  the old keys        readable     readable                    removed
+//!  the old keys        kept         kept                        removed
+//!  clients read        old keys     old keys                    staged      staged or moved keys
 //!                          └───────────┴─ any failure ─▶ Discarding ─▶ no mark
 //! ```
 //!
 //! Each database has a staged twin that no client can select. The new data is loaded there by ordinary commands, so it is
-//! replicated and sharded like all data. Until the commit, clients can only read; after it, they get `-LOADING`.
+//! replicated and sharded like all data. Clients cannot write until the mark is gone, but they can read throughout: the
+//! commit switches their lookups from the old keys to the new ones, wherever these are at the time. `dispatch/replacing.rs`
+//! has the requests that must wait instead.
 //!
 //! # Invariants
 //! - The commit is one durable write of the `mark`. A failure before it leaves the old data.
 //! - After the commit, the `supervisor` completes the replacement without its source, also after a restart or a failover.
-//! - A `step` changes keys only in its own phase, and can be repeated.
+//! - A `step` changes keys only in its own phase, and can be repeated. It begins when no request uses the view of an earlier phase.
 
 mod loader;
 mod mark;
@@ -41,7 +44,7 @@ use crate::server::Server;
 /// Interval between checks of the mark.
 const TICK: Duration = Duration::from_millis(5);
 /// Time for the other nodes of a cluster to see a new phase and finish their writes.
-const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 const BUSY: CommandError =
     CommandError::text("TRYAGAIN Another replacement of the data is running; nothing was done");
@@ -94,7 +97,7 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     )
 }
 
-/// Replaces the old data by the staged data. Returns when clients can read the new data. Calls `heartbeat`
+/// Replaces the old data by the staged data. Returns when the databases hold all of it. Calls `heartbeat`
 /// meanwhile.
 ///
 /// # Errors

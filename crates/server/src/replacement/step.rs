@@ -11,6 +11,7 @@ use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
+use super::TICK;
 use super::mark::{self, Mark, Phase};
 use crate::loading::Loading;
 use crate::proxy::replay::{Duty, Leaders};
@@ -21,6 +22,7 @@ const MOVED_AT_ONCE: usize = 4 << 20;
 
 const OTHER_PHASE: CommandError =
     CommandError::text("TRYAGAIN This node knows another phase of the replacement");
+const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still reads the old data");
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
 /// Stops the requests to other leaders when the mark leaves this phase.
@@ -62,7 +64,17 @@ pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -
 }
 
 fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
+    let views = &server.loading.views;
+    while views.is_earlier_view_pinned() {
+        if server.data.shutdown().is_requested_within(TICK) {
+            return Err(STOPS);
+        }
+    }
     server.data.exclusively(|| {
+        // A transaction may have started its job while this thread waited for the lock.
+        if views.is_earlier_view_pinned() {
+            return Err(STILL_READ);
+        }
         let led = Led::with(&server.data, shards)?;
         // The next phase cannot run while this node holds the lock in this term. So a late request cannot
         // remove keys that were moved.
@@ -100,8 +112,9 @@ fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
             return Err(STOPS);
         }
         let to = data.databases().keyspace(Database(from.number().0).unstaged()).number();
-        batch.in_keyspace(from.number()).remove(key);
+        // Readers rely on this order, because a node applies a long batch in several steps.
         from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
+        batch.in_keyspace(from.number()).remove(key);
         Ok(())
     };
     match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {

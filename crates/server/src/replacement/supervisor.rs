@@ -81,6 +81,8 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
             Some(Phase::Moving)
         }
         Phase::Moving => {
+            // Followers must look for keys in their databases before the first ones arrive there.
+            await_propagation(&server.data);
             step::run_everywhere(server, mark)?;
             server.catalog.change(&server.data, &server.primary, |catalog| {
                 mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;

@@ -16,7 +16,7 @@ use aryavarth_connections::net::ColdReads;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
-use aryavarth_data::handles::access::Source;
+use aryavarth_data::handles::access::{KeyView, Source};
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::handles::tally::Tally;
 use aryavarth_data::handles::work::Thread;
@@ -44,6 +44,7 @@ pub(crate) struct Detached {
     /// The term in which this node leads the shard.
     term: Term,
     source: Source,
+    view: KeyView,
     /// The number of splits of shards when the commands began.
     splits: u32,
     session: DetachedSession,
@@ -92,6 +93,7 @@ impl Detached {
             // A single server has no terms, so a long read need not lock the queue.
             term: if cx.server().cluster.is_some() { cx.queue().term() } else { Term(0) },
             source: cx.turn.access.source,
+            view: cx.turn.access.view,
             splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
             session: DetachedSession::new(cx.session),
             database: cx.session.database(),
@@ -139,6 +141,7 @@ impl Detached {
         turn.access.thread = Thread::Own;
         turn.access.tally = self.tally.get().for_next_run();
         turn.access.source = self.source;
+        turn.access.view = self.view;
         turn.access.snapshot = self.snapshot.clone();
         turn.access.select(self.database);
         // Fixes the time for expiry now, together with that of the snapshot.

@@ -6,6 +6,7 @@ use aryavarth::Effect;
 use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::copies::OVERHEAD;
 use aryavarth_indexer::{Call, Definition, Uncommitted};
@@ -38,7 +39,12 @@ pub(crate) fn call_of(
         earlier: Vec::new(),
         uncommitted: Uncommitted::default(),
         shard: (is_replicated && access.records_lock.is_none()).then_some(queue_id),
-        is_loading: (cx.session.sender() != Sender::Server).then(|| cx.server().loading.flag()),
+        is_loading: match (cx.session.sender(), access.source) {
+            (Sender::Server, _) => None,
+            // A replacement of the data does not wait for these searches.
+            (Sender::Node, _) | (_, Source::Follower) => Some(cx.server().loading.flag()),
+            _ => Some(cx.server().loading.refusal_flag()),
+        },
         began,
         delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),
         delays_since,

@@ -42,6 +42,7 @@ mod one_server;
 mod one_template;
 mod partitions;
 mod random_faults;
+mod reads_during_restore;
 mod redis_names;
 mod replacement;
 mod replicas;

@@ -24,8 +24,8 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     let refused = page.refused.clone();
     page.heading("Persistence");
     let loading = &server.loading;
-    page.line("loading", u8::from(loading.is_active() || server.is_starting()));
-    if loading.is_active() {
+    page.line("loading", u8::from(loading.refuses_clients() || server.is_starting()));
+    if loading.refuses_clients() {
         let (total, loaded) = (&loading.total_bytes, &loading.loaded_bytes);
         let (part, seconds) = (loading.part(), loading.seconds());
         let left = if part > 0.0 { seconds as f64 * (1.0 / part - 1.0) } else { 0.0 };
@@ -35,7 +35,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         page.line("loading_loaded_perc", format_args!("{:.2}", part * 100.0));
         page.line("loading_eta_seconds", left as u64);
     }
-    page.line("async_loading", 0);
+    page.line("async_loading", u8::from(loading.is_active() && !loading.refuses_clients()));
     page.line(
         "rdb_changes_since_last_save",
         crate::rdb_files::schedule::unsaved_changes(&server.data, &server.checkpoints),
