@@ -254,8 +254,8 @@ impl Worker {
             self.acceptor.retry(&mut self.connections);
             self.subscription_check.begin(&self.connections);
             self.check_key_waits();
+            self.check_awaited_queues();
             if self.number == 0 {
-                self.check_awaited_streams();
                 self.server.stats.sample(now);
                 self.server.check_keys();
                 self.server.check_cursors();

@@ -179,13 +179,10 @@ impl Data {
         self.lock_queue(queue_id).waiters().remove(waiter);
     }
 
-    /// The queues in which an awaited key has expired or was written. Skips locked queues.
-    pub fn queues_with_due_waiters(&self) -> impl Iterator<Item = QueueId> {
-        let now = self.now();
-        self.write_queues.in_use().into_iter().filter(move |queue_id| {
-            self.write_queues.of(*queue_id).try_lock().is_some_and(|mut state| {
-                state.waiters().touch_expired(now) || state.waiters().has_written()
-            })
-        })
+    /// Returns whether a key that a command waits for in this queue has expired or was written.
+    /// Returns false if the queue is locked, so the caller must ask again later.
+    pub fn has_due_waiters(&self, queue_id: QueueId) -> bool {
+        let state = self.write_queues.of(queue_id).try_lock();
+        state.is_some_and(|mut state| state.waiters().touch_expired(self.now()))
     }
 }

@@ -3,7 +3,7 @@
 //! The thread that writes the key runs the command again, and sends the reply to the worker of the
 //! connection. This module ends the waits for all other reasons.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
@@ -46,10 +46,15 @@ impl Worker {
     }
 
     /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
-    pub(super) fn check_awaited_streams(&mut self) {
-        let server = Arc::clone(&self.server);
-        for queue_id in server.data.queues_with_due_waiters() {
-            self.serve_waiters(queue_id);
+    /// Only the queues in which this worker's connections wait are checked, so that the cost does not
+    /// depend on the number of shards.
+    pub(super) fn check_awaited_queues(&mut self) {
+        let waits = self.connections.slab.iter().filter_map(|(_, it)| it.session.key_wait());
+        let queues: BTreeSet<QueueId> = waits.map(|wait| wait.queue_id).collect();
+        for queue_id in queues {
+            if self.server.data.has_due_waiters(queue_id) {
+                self.serve_waiters(queue_id);
+            }
         }
     }
 
