@@ -4,7 +4,6 @@
 //!  limit of the container  │ indexes, clients │ margin │ budget: record cache, page cache │
 //! ```
 
-use aryavarth_os::process;
 use aryavarth_settings::Config;
 
 /// Bytes for the pages of the program, and for sockets and other memory of the kernel.
@@ -15,11 +14,12 @@ pub(crate) fn shown(stats: &aryavarth::Stats) -> u64 {
     if stats.memory_budget == u64::MAX { 0 } else { stats.memory_budget }
 }
 
-/// The budget in bytes, while the record cache has `cache_bytes`.
-pub(crate) fn current(config: &Config, cache_bytes: u64) -> u64 {
+/// Returns the budget in bytes, given the size of the record cache and the memory that the process
+/// [could still take](aryavarth_os::process::memory_left).
+pub(crate) fn current(config: &Config, cache_bytes: u64, left: Option<u64>) -> u64 {
     let measured = |left: u64| (left + cache_bytes).saturating_sub(MARGIN);
     match config.memory_budget.0 {
-        0 => process::memory_left().map_or(u64::MAX, measured),
+        0 => left.map_or(u64::MAX, measured),
         bytes => bytes,
     }
 }

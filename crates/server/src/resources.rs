@@ -33,7 +33,7 @@ const REPLAY_PART: u64 = 2;
 pub(crate) fn fit(options: Options, config: &Config) -> Options {
     let usable = process::usable_memory();
     options
-        .memory_budget(memory_budget::current(config, 0))
+        .memory_budget(memory_budget::current(config, 0, process::memory_left()))
         .buffer_size(usable / BUFFER_PART)
         .checkpoint_interval(config.checkpoint_interval.0.min(usable / REPLAY_PART))
 }
@@ -71,11 +71,15 @@ impl Watch {
     }
 
     fn measure(&mut self, data: &Data) {
-        data.adjust_memory_budget(|it| memory_budget::current(&data.config().current(), it));
-        let (config, stats) = (data.config().current(), data.store_stats());
+        // This reads several files of the kernel, which is a noticeable part of an idle server's work.
+        let left = process::memory_left();
+        let config = data.config().current();
+        // Read before the cache is resized, because `left` is added to its size below.
+        let stats = data.store_stats();
+        data.adjust_memory_budget(|it| memory_budget::current(&config, it, left));
         let records = match config.index_memory.0 {
             0 => {
-                let left = process::memory_left().map_or(u64::MAX, |left| left + stats.cache_bytes);
+                let left = left.map_or(u64::MAX, |left| left + stats.cache_bytes);
                 self.index.measure(Memory { usable: process::usable_memory(), left }, stats.keys)
             }
             bytes => bytes / INDEX_ENTRY,
