@@ -282,7 +282,10 @@ impl LocalShards {
     /// The ranges that had a command since the last call.
     pub(crate) fn take_used(&self) -> impl Iterator<Item = ShardId> + '_ {
         let ranges = (0..=self.slots.most().map_or(0, |most| most.get())).map(ShardId);
-        ranges.filter(|range| self.used[usize::from(range.0)].swap(false, Ordering::Relaxed))
+        ranges.filter(|range| {
+            let used = &self.used[usize::from(range.0)];
+            used.load(Ordering::Relaxed) && used.swap(false, Ordering::Relaxed)
+        })
     }
 
     /// The commands for a range since the last call.

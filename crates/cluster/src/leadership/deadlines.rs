@@ -8,12 +8,12 @@
 //! Deadlines are too early or too many, rather than missing: those of removed keys stay, and any
 //! key may expire at once until the sweep has made a whole pass.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::{DeadlineWatcher, KvStore, UnixMillis};
-use aryavarth_topology::{ShardCount, ShardId};
+use aryavarth_topology::{ShardId, Slot};
 use parking_lot::Mutex;
 
 use crate::local_shards::LocalShards;
@@ -38,18 +38,20 @@ pub struct Deadlines {
     known: Mutex<Known>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
-    /// By range of slots, the seconds in which keys expire.
-    seconds: Vec<BTreeSet<u64>>,
+    /// By range of slots, the seconds in which keys expire. Ranges without any are left out.
+    seconds: BTreeMap<ShardId, BTreeSet<u64>>,
     /// `seconds` is complete up to this time.
     until: u64,
 }
 
-impl Default for Known {
-    fn default() -> Known {
-        Known { seconds: vec![BTreeSet::new(); usize::from(ShardCount::MAX.get()) + 1], until: 0 }
-    }
+/// The shards whose time marks have to be read, to find out whether they cover a certain time.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ExpiringShards {
+    pub shards: BTreeSet<ShardId>,
+    /// All other shards are covered up to this time, whatever their marks are. `None` if there are no others.
+    pub others_until: Option<UnixMillis>,
 }
 
 /// What the store has reported.
@@ -124,20 +126,37 @@ impl Deadlines {
         let near_until = if has_several { now + HORIZON } else { 0 };
         self.reports.near_until.store(near_until, Ordering::Relaxed);
         let second = now / SECOND;
-        for seconds in &mut known.seconds {
+        known.seconds.retain(|_, seconds| {
             while seconds.first().is_some_and(|first| first + SECONDS_KEPT < second) {
                 seconds.pop_first();
             }
-        }
+            !seconds.is_empty()
+        });
         let near = std::mem::take(&mut *self.reports.near.lock());
         for (range, second) in near {
-            if let Some(seconds) = known.seconds.get_mut(usize::from(range.0)) {
-                seconds.insert(second);
-            }
+            known.seconds.entry(range).or_default().insert(second);
         }
         for range in self.shards.take_used() {
-            known.seconds[usize::from(range.0)].extend(second..=second + SECONDS_IN_USE);
+            known.seconds.entry(range).or_default().extend(second..=second + SECONDS_IN_USE);
         }
+    }
+
+    /// Returns the shards in which a key may expire by `time`. The work is proportional to the number
+    /// of ranges with near deadlines, unless the deadlines are not known that far ahead.
+    pub fn expiring_by(&self, time: UnixMillis) -> ExpiringShards {
+        let Some(map) = self.shards.slots().map() else {
+            return ExpiringShards { shards: BTreeSet::new(), others_until: None };
+        };
+        let known = self.known.lock();
+        if known.until < time.0 || map.count() == 1 {
+            return ExpiringShards { shards: map.shards().collect(), others_until: None };
+        }
+        let owner = |range: &ShardId| {
+            let first = *map.most().slots_of_range(*range)?.start();
+            Some(map.shard_of(Slot::new(first)?))
+        };
+        let shards = known.seconds.keys().filter_map(owner).collect();
+        ExpiringShards { shards, others_until: Some(UnixMillis(known.until)) }
     }
 
     /// The latest time at which only those keys of a shard have expired that had at `mark`.
@@ -148,7 +167,7 @@ impl Deadlines {
         let known = self.known.lock();
         let after_mark = mark.0.saturating_add(1) / SECOND..;
         let next = |range: ShardId| {
-            let second = known.seconds[usize::from(range.0)].range(after_mark.clone()).next()?;
+            let second = known.seconds.get(&range)?.range(after_mark.clone()).next()?;
             Some((second * SECOND).saturating_sub(1))
         };
         mark.max(UnixMillis(ranges.filter_map(next).fold(known.until, u64::min)))
@@ -161,7 +180,7 @@ mod tests {
 
     use aryavarth::disk::sim::SimDisk;
     use aryavarth::{Maintenance, Options, WriteBatch};
-    use aryavarth_topology::{Sharding, Slot};
+    use aryavarth_topology::{ShardCount, Sharding};
 
     use super::*;
 
@@ -183,16 +202,21 @@ mod tests {
             deadlines.update(limit);
             [own, ShardId(3 - own.0)].map(|shard| deadlines.covered_by(shard, mark).0)
         };
+        let expiring = |time| Vec::from_iter(deadlines.expiring_by(UnixMillis(time)).shards);
         assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2], "the key is not found yet");
+        assert_eq!(expiring(1).len(), 2);
 
         store.sweep_expired().unwrap();
         assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1; 2], "a far key may be in any shard");
+        assert_eq!(expiring(deadline - 1), []);
+        assert_eq!(expiring(deadline).len(), 2);
         assert_eq!(covered(MARK, UnixMillis(7)), [7; 2]);
 
         disk.advance(Duration::from_secs(3590));
         assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1; 2]);
         store.sweep_expired().unwrap();
         assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1, u64::MAX - 1]);
+        assert_eq!(expiring(deadline), [own]);
         assert_eq!(covered(UnixMillis(deadline + SECOND), NO_LIMIT), [u64::MAX - 1; 2]);
 
         deadlines.start_over();

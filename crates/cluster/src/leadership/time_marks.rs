@@ -44,7 +44,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::deadlines::Deadlines;
+use crate::leadership::deadlines::{Deadlines, ExpiringShards};
 use crate::local_shards::LocalShards;
 use crate::timeouts::PROMPT_TIMEOUT;
 use crate::{planted, reserved};
@@ -85,6 +85,9 @@ pub struct TimeMarks {
     found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
     /// Shards that this node may lead without having taken over.
     unready: Mutex<BTreeSet<ShardId>>,
+    /// The number of marks that were read from the store.
+    #[cfg(test)]
+    pub reads: std::sync::atomic::AtomicU64,
 }
 
 /// A shard whose mark is not raised until this is dropped.
@@ -130,6 +133,8 @@ impl TimeMarks {
             leaving: Mutex::default(),
             found: Mutex::default(),
             unready: Mutex::default(),
+            #[cfg(test)]
+            reads: 0.into(),
         }
     }
 
@@ -304,9 +309,11 @@ impl TimeMarks {
 
     /// Whether this node leads a shard and waits for its clock to be set.
     pub fn is_awaited(&self) -> bool {
-        let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
-        let mut waiting = shards.filter(|shard| self.shards.of(*shard).unready_term().is_some());
-        !self.store.clock().is_set() && waiting.next().is_some()
+        if self.store.clock().is_set() {
+            return false;
+        }
+        let mut shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
+        shards.any(|shard| self.shards.of(shard).unready_term().is_some())
     }
 
     /// Takes over all led shards again, because the clock was wrong.
@@ -335,18 +342,29 @@ impl TimeMarks {
         let (least, next) =
             (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
         let leaving = self.leaving().clone();
-        let led = self.shards.led().filter(|shard| !leaving.contains(shard));
+        let expiring = self.deadlines.expiring_by(least).shards;
+        let staying = expiring.difference(&leaving).copied();
+        let led = staying.filter(|shard| self.shards.of(*shard).lease().is_some());
         let led = led.filter(|shard| self.covered(*shard) < least);
         self.set(led.map(|shard| (shard, next)).collect()).await;
-        {
-            let _setting = self.setting();
-            // A mark that could not be raised stops the clock, unless it cannot be raised at all.
-            let mut marks = self.ready_marks();
-            let now = self.ahead(Duration::ZERO);
-            marks.retain(|(shard, mark)| *mark >= now || !self.retire(*shard));
-            self.store.clock().set_ceiling(marks.iter().map(|(_, mark)| *mark).min());
-        }
+        self.limit_clock();
         self.take_over_again().await
+    }
+
+    /// Lets the clock run up to the earliest time that the marks of the led shards cover. A mark that
+    /// could not be raised therefore stops the clock, unless its shard has no lease and is retired.
+    fn limit_clock(&self) {
+        let _setting = self.setting();
+        let now = self.ahead(Duration::ZERO);
+        let least = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+        let ExpiringShards { mut shards, others_until } = self.deadlines.expiring_by(least);
+        shards.extend(self.leaving().iter().filter(|shard| **shard != META_GROUP));
+        let ready = shards.into_iter().filter(|shard| self.shards.of(*shard).is_ready());
+        let marks = ready.map(|shard| (shard, self.covered(shard)));
+        let marks = marks.filter(|(shard, mark)| *mark >= now || !self.retire(*shard));
+        let earliest = marks.map(|(_, mark)| mark).min();
+        let others_until = others_until.filter(|_| self.ready_shards().next().is_some());
+        self.store.clock().set_ceiling(earliest.into_iter().chain(others_until).min());
     }
 
     /// The time up to which the mark of a shard lets the clock run.
@@ -355,12 +373,15 @@ impl TimeMarks {
         if self.leaving().contains(&shard) { mark } else { self.deadlines.covered_by(shard, mark) }
     }
 
-    /// What the marks cover in the shards that this node may answer for, now or once it has contact
-    /// to a majority again.
-    fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
+    /// Returns the shards that this node may answer for, now or once it has contact to a majority again.
+    fn ready_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
-        let ready = shards.filter(|shard| self.shards.of(*shard).is_ready());
-        ready.map(|shard| (shard, self.covered(shard))).collect()
+        shards.filter(|shard| self.shards.of(*shard).is_ready())
+    }
+
+    /// Returns the time that the mark of each [ready shard](TimeMarks::ready_shards) covers.
+    fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
+        self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
     }
 
     /// Requires a new takeover of a shard whose mark cannot be raised now: it would stop the clock
@@ -412,6 +433,8 @@ impl TimeMarks {
     }
 
     pub(crate) fn mark(&self, shard: ShardId) -> Result<Option<UnixMillis>, NodeError> {
+        #[cfg(test)]
+        self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let record = self.store.get(reserved::clock_key(shard))?;
         let millis = record.and_then(|bytes| Some(u64::from_le_bytes(bytes.try_into().ok()?)));
         Ok(millis.map(UnixMillis))
