@@ -91,7 +91,10 @@ impl HeartbeatSender {
                 self.service.reports.avoided(),
             );
             if idle.is_due(&self.service.node, inputs) || survey.leads_a_move {
-                survey = Arc::new(Survey::of(&self.service, topology.as_deref()));
+                let newer = Survey::of(&self.service, topology.as_deref());
+                if !survey.is_confirmed_by(&newer) {
+                    survey = Arc::new(newer);
+                }
             }
             let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats, &survey);
             self.record_own(heartbeat.clone(), &survey);

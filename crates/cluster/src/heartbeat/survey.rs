@@ -1,5 +1,7 @@
-//! The part of a heartbeat that needs a visit of all groups. While they are idle, it is neither
-//! collected nor sent again.
+//! The part of a heartbeat that requires visiting all groups.
+//!
+//! With many shards, the reports of the groups are by far the largest part of a heartbeat. They are not
+//! collected while all groups are idle, and they are not sent again to a node that already has them.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +41,17 @@ impl Survey {
             own_keys: own.filter(|key| is_here(key)).count() as u64 + u64::from(is_here(TOPOLOGY)),
             delivered: Mutex::default(),
         }
+    }
+
+    /// Returns whether `newer` has nothing to add, so that this survey can be kept along with its record
+    /// of who has received it. During a move the reports are always sent, because their arrival wakes
+    /// the reconciler.
+    pub fn is_confirmed_by(&self, newer: &Survey) -> bool {
+        !self.leads_a_move
+            && !newer.leads_a_move
+            && self.led == newer.led
+            && self.stopped == newer.stopped
+            && self.own_keys == newer.own_keys
     }
 
     /// Adds the reports to a heartbeat, unless the last answer of `to` says that it has them.

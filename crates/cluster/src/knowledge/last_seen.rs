@@ -31,7 +31,9 @@ pub struct LastSeen {
     /// The newest membership of each group: the term of the leader, and the entry with the
     /// membership. Leaders of other terms may know it by another entry.
     memberships: BTreeMap<u16, (u64, Option<u64>)>,
-    /// Counts the changes of the reports, and of the health of nodes.
+    /// Counts the changes of the health of nodes, and those changes of their reports that
+    /// [can affect a decision](LeaderReport::is_equivalent_to). Each change makes the leader of the meta
+    /// group examine all shards, so ordinary writes and repeated reports must not count.
     revision: u64,
 }
 
@@ -81,6 +83,7 @@ impl LastSeen {
         now: Instant,
         gap: Duration,
     ) -> Recorded {
+        heartbeat.led.retain(|led| self.note_membership(led));
         let before = self.nodes.get(&node).map(|record| &record.heartbeat);
         let is_same = |it: &Heartbeat| {
             it.run == heartbeat.run
@@ -91,10 +94,12 @@ impl LastSeen {
                 && it.cut_off_from == heartbeat.cut_off_from
                 && it.backup_problem == heartbeat.backup_problem
         };
-        if heartbeat.led_as_in.is_none() || !before.is_some_and(is_same) {
+        let has_same_reports = |it: &Heartbeat| {
+            heartbeat.led_as_in.is_some() || are_equivalent(&it.led, &heartbeat.led)
+        };
+        if !before.is_some_and(|it| is_same(it) && has_same_reports(it)) {
             self.revision += 1;
         }
-        heartbeat.led.retain(|led| self.note_membership(led));
         let Some(record) = self.nodes.get_mut(&node) else {
             self.nodes.insert(node, NodeRecord::new(heartbeat, now));
             return Recorded::Newest;
@@ -273,6 +278,10 @@ impl NodeRecord {
     }
 }
 
+fn are_equivalent(old: &[LeaderReport], new: &[LeaderReport]) -> bool {
+    old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old.is_equivalent_to(new))
+}
+
 /// The leaders of shards, by the heartbeats of nodes that answer.
 pub(crate) fn leaders<'n>(
     heartbeats: impl IntoIterator<Item = (NodeId, &'n Heartbeat)>,
@@ -310,6 +319,29 @@ mod tests {
         taken
             .map(|(n, (run, number))| last_seen.take(NODE, heartbeat(*run, *number), at(n), GAP))
             .collect()
+    }
+
+    #[test]
+    fn log_positions_change_the_revision_only_while_a_member_catches_up() {
+        let changes_revision = |caught_up: &[u64], change: fn(&mut LeaderReport)| {
+            let caught_up = caught_up.iter().copied().collect();
+            let mut led = LeaderReport { voters: [4, 5].into(), caught_up, ..Default::default() };
+            let mut last_seen = LastSeen::default();
+            for number in 1..=2 {
+                let heartbeat = Heartbeat { led: vec![led.clone()], ..heartbeat(1, number) };
+                last_seen.take(NODE, heartbeat, Instant::now(), GAP);
+                change(&mut led);
+            }
+            last_seen.revision() > 1
+        };
+        assert!(!changes_revision(&[4], |_| {}));
+        assert!(!changes_revision(&[4, 5], |led| led.last = Some(9)));
+        assert!(!changes_revision(&[4, 5], |led| led.lag = [(5, 1)].into()));
+        assert!(changes_revision(&[4], |led| led.lag = [(5, 1)].into()));
+        assert!(changes_revision(&[4, 5], |led| led.caught_up = [4].into()));
+        assert!(changes_revision(&[4, 5], |led| led.silence_ms = [(5, 700)].into()));
+        assert!(changes_revision(&[4, 5], |led| led.behind_ms = [(5, 3000)].into()));
+        assert!(changes_revision(&[4, 5], |led| led.term += 1));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::timeouts::PROMPT_TIMEOUT;
 
 /// A follower that was silent for longer is not asked to lead. The leader sends several Raft
 /// heartbeats in that time.
-const MAX_SILENCE: Timeout = Timeout::from_millis(600);
+pub(crate) const MAX_SILENCE: Timeout = Timeout::from_millis(600);
 /// A follower may lack this many entries: it receives them during the transfer.
 pub(crate) const MAX_LAG: u64 = 256;
 

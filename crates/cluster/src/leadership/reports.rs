@@ -13,7 +13,7 @@ use crate::base::Base;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::knowledge::Knowledge;
-use crate::leadership::fitness::MAX_LAG;
+use crate::leadership::fitness::{MAX_LAG, MAX_SILENCE};
 use crate::leadership::transfer::Transfers;
 use crate::messages::LeaderReport;
 use crate::timeouts::FAILURE_TIMEOUT;
@@ -89,7 +89,8 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         led.lag.insert(node, behind);
         led.behind_ms.extend(member.behind.map(|delay| (node, delay.as_millis() as u64)));
         if let Some(silent) = member.silent_for {
-            led.silence_ms.insert(node, silent.as_millis() as u64);
+            let is_notable = silent > timing.of(MAX_SILENCE);
+            led.silence_ms.insert(node, if is_notable { silent.as_millis() as u64 } else { 0 });
         }
         // A node with a full disk answers heartbeats, but its replicas do not answer.
         let answers = member.silent_for.is_some_and(|silent| silent < timing.of(FAILURE_TIMEOUT));

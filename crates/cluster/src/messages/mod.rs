@@ -347,7 +347,8 @@ pub struct LeaderReport {
     /// By member: entries that it lacks.
     pub lag: BTreeMap<u64, u64>,
     /// By member: milliseconds since it last answered. A member that never answered is absent at
-    /// first, and then counts from the election or from its addition.
+    /// first, and then counts from the election or from its addition. A silence that is too short to
+    /// affect any decision is reported as 0, so that the report of an unchanged group stays the same.
     pub silence_ms: BTreeMap<u64, u64>,
     /// By member that is too far behind to replace another one: its delay in milliseconds.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -363,6 +364,48 @@ impl LeaderReport {
     /// entries from 0 to `last`.
     pub(crate) fn has_acknowledged(&self, node: u64) -> bool {
         self.lag.get(&node).zip(self.last).is_some_and(|(lag, last)| *lag <= last)
+    }
+
+    /// Returns whether `other` leads to the same health assessment and placement steps as this report.
+    ///
+    /// Log positions advance with every write, but they only matter while a member is catching up.
+    /// The usage is ignored because the reconciler samples it at its own interval.
+    pub(crate) fn is_equivalent_to(&self, other: &LeaderReport) -> bool {
+        // All fields are named, so that a new one cannot be forgotten here.
+        let LeaderReport {
+            shard,
+            term,
+            voters,
+            learners,
+            caught_up,
+            changing,
+            config,
+            last,
+            committed: _,
+            applied: _,
+            held: _,
+            split_off,
+            usage: _,
+            lag,
+            silence_ms,
+            behind_ms,
+            snapshots,
+            avoided,
+        } = self;
+        let are_all_caught_up = voters.is_subset(caught_up) && learners.is_subset(caught_up);
+        (are_all_caught_up || *last == other.last && *lag == other.lag)
+            && *shard == other.shard
+            && *term == other.term
+            && *voters == other.voters
+            && *learners == other.learners
+            && *caught_up == other.caught_up
+            && *changing == other.changing
+            && *config == other.config
+            && *split_off == other.split_off
+            && *silence_ms == other.silence_ms
+            && *behind_ms == other.behind_ms
+            && *snapshots == other.snapshots
+            && *avoided == other.avoided
     }
 
     /// As the reconciler needs it.

@@ -1,13 +1,14 @@
 //! A cluster with many shards and no clients.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{UnixMillis, WriteBatch};
 use aryavarth_replication::Basis;
 use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding, Slot};
 
-use super::harness::{Place, Running, await_stable, replicated};
+use super::harness::{Place, Running, await_stable, replicated, write};
 use super::lives::{all, three};
 use super::world::World;
 use crate::Start;
@@ -37,7 +38,7 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     let (period, before) = (member.base.node.idle_period().unwrap(), revision());
     wait(6);
     assert_eq!(member.base.node.idle_period(), Some(period), "no group has woken");
-    assert!(revision() - before <= 21, "of 36 heartbeats, {} had reports", revision() - before);
+    assert_eq!(revision(), before, "no report has changed");
     assert_eq!(reports(), usize::from(SHARDS) + 1);
     assert_eq!(member.known().summary.state, Condition::Ok);
 
@@ -107,6 +108,66 @@ fn entries_during(places: &[Place], work: impl FnOnce()) -> [u64; 3] {
 
 fn mark_of(places: &[Place], key: &str) -> UnixMillis {
     leader_of(places, key).member().clocks.mark(shard_of(places, key)).unwrap().unwrap_or_default()
+}
+
+/// Counters of the periodic work whose cost is proportional to the number of shards, summed over all nodes.
+#[derive(Debug, PartialEq, Eq)]
+struct Work {
+    /// Changes after which the leader of the meta group assesses and places all shards again.
+    revisions: u64,
+    /// The sum of the numbers of the heartbeats that last carried reports. It grows whenever they are sent.
+    last_reports: u64,
+    mark_reads: u64,
+}
+
+impl Work {
+    fn of(places: &[Place]) -> Work {
+        let mut work = Work { revisions: 0, last_reports: 0, mark_reads: 0 };
+        for member in places.iter().map(|place| place.running().member()) {
+            let last_seen = &member.known().last_seen;
+            work.revisions += last_seen.revision();
+            for (node, heartbeat) in last_seen.heartbeats() {
+                work.last_reports += last_seen.led_as_in(node, heartbeat.run).unwrap();
+            }
+            work.mark_reads += member.clocks.reads.load(Ordering::Relaxed);
+        }
+        work
+    }
+}
+
+/// On a busy machine, late heartbeats wake idle groups although nothing has changed.
+#[test]
+fn groups_that_wake_without_a_change_cause_no_reports_assessments_or_reads_of_marks() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three_with_deadlines(&world);
+    wait(&places, 6);
+    let before = Work::of(&places);
+    for _ in 0..100 {
+        for running in places.iter().map(Place::running) {
+            // Any input wakes a group, and this one has no other effect while there is a leader.
+            running.shards.groups().for_each(|(_, group)| group.campaign().unwrap());
+            assert_eq!(running.member().base.node.idle_period(), None);
+        }
+        places[0].running().run(tokio::time::sleep(Duration::from_millis(50)));
+    }
+    assert_eq!(Work::of(&places), before);
+}
+
+#[test]
+fn writes_are_reported_but_do_not_make_the_meta_leader_examine_all_shards() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three(&world);
+    wait(&places, 6);
+    let before = Work::of(&places);
+    for round in 0..5 {
+        write(&all(&places), KEYS[0], &round.to_string());
+        wait(&places, 1);
+    }
+    let after = Work::of(&places);
+    assert_eq!(after.revisions, before.revisions);
+    assert!(after.last_reports > before.last_reports);
 }
 
 #[test]
