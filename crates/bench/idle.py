@@ -1,21 +1,23 @@
 #!/usr/bin/env python3
-"""Splits a cluster into 1024 shards. Measures the CPU time of its idle nodes, and the time after a kill until all shards are
-readable: first without, then with keys that have deadlines."""
+"""Splits a cluster into 1024 shards. Measures the CPU time of each node, both idle and with one write per second, and the time
+after a kill until all shards are readable: first without, then with keys that have deadlines."""
 
 import argparse
 import binascii
 import itertools
 import os
+import statistics
 import sys
 import time
 from contextlib import ExitStack
 
-from suite import clusters, replication, tools
+from suite import clusters, machine, tools
 from suite.connection import Connection, Failed
 from suite.workspace import Workspace, exit_on_signals
 
 SHARDS, SLOTS = 1024, 16384
 SWEEP_SECONDS = 20
+PERIODS = 5
 
 
 def key_of_each_shard():
@@ -67,6 +69,27 @@ def begin_splits(cluster):
     cluster.shards = SHARDS
 
 
+def median_percents(cluster, seconds, each_second=lambda: None):
+    """Returns a text with each node's share of one core, as the median of several periods."""
+
+    def period():
+        began, before = time.monotonic(), [machine.exact_cpu_seconds(node.process) for node in cluster.nodes]
+        for _ in range(max(1, round(seconds / PERIODS))):
+            each_second()
+            time.sleep(1)
+        spent = [machine.exact_cpu_seconds(node.process) - old for node, old in zip(cluster.nodes, before)]
+        return [100 * cpu / (time.monotonic() - began) for cpu in spent]
+
+    status = cluster.status()
+    meta_leader = next(shard["leader"] for shard in status["shards"] if shard["slots"] is None)
+    address = next(node["client"] for node in status["nodes"] if node["id"] == meta_leader)
+    # The first period still contains the effects of whatever came before.
+    period()
+    medians = map(statistics.median, zip(*(period() for _ in range(PERIODS))))
+    role = lambda node: " (meta leader)" if address == f"127.0.0.1:{node.client}" else ""
+    return ", ".join(f"{percent:.1f} %{role(node)}" for node, percent in zip(cluster.nodes, medians))
+
+
 def rest_and_kill(cluster, keys, seconds, case):
     """Returns the killed node, which is no longer among `cluster.nodes`."""
 
@@ -74,7 +97,10 @@ def rest_and_kill(cluster, keys, seconds, case):
         print(f"{case}: {figure} (load average {os.getloadavg()[0]:.1f})", flush=True)
 
     await_rest(cluster)
-    report(f"CPU of the busiest idle node: {replication.idle_percent(cluster, seconds):.1f} %")
+    report(f"CPU of the idle nodes: {median_percents(cluster, seconds)}")
+    # One shard that is not idle must not make the nodes pay for all the others.
+    write = lambda: ask_leaders(cluster, [("SET", keys[0], "x")])
+    report(f"CPU with one write per second: {median_percents(cluster, seconds, write)}")
     node, killed = cluster.nodes.pop(), time.monotonic()
     cluster.workspace.kill(node.process)
     ask_leaders(cluster, [("GET", key) for key in keys])
@@ -102,7 +128,7 @@ def measure(options):
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="an optimised aryavarth-server")
-    parser.add_argument("--seconds", type=float, default=20, help="length of the idle time (20)")
+    parser.add_argument("--seconds", type=float, default=20, help="length of each measurement of the CPU time (20)")
     parser.add_argument("--dir", default=tools.TARGET / "bench", help="for the data (target/bench)")
     exit_on_signals()
     try:
