@@ -120,6 +120,14 @@ impl Failure {
         }
     }
 
+    /// Returns the exit code without printing anything.
+    pub fn exit_code(&self) -> ExitCode {
+        match self {
+            Failure::Reported { exit, .. } | Failure::Shown { exit } => ExitCode::from(exit.code()),
+            Failure::ReaderGone => ExitCode::SUCCESS,
+        }
+    }
+
     /// Prints the error to standard error and returns the exit code.
     pub fn report(&self, style: Style) -> ExitCode {
         let (exit, message, hint) = match self {

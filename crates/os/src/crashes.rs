@@ -10,12 +10,15 @@ use std::sync::OnceLock;
 use aryavarth_settings::{Config, LogFormat};
 
 const SIGNALS: [(c_int, &str); 5] = [
-    (libc::SIGABRT, "SIGABRT (out of memory, or a failed check)"),
+    (libc::SIGABRT, "SIGABRT (out of memory, a failed check, or the watchdog of systemd)"),
     (libc::SIGSEGV, "SIGSEGV (stack overflow, or an invalid address)"),
     (libc::SIGBUS, "SIGBUS"),
     (libc::SIGFPE, "SIGFPE"),
     (libc::SIGILL, "SIGILL"),
 ];
+
+/// Seconds after which a crashed process ends even if the write of its last line is still blocked.
+const WRITE_TIMEOUT_SECONDS: u32 = 2;
 
 struct Prepared {
     logfile: Option<CString>,
@@ -60,6 +63,10 @@ extern "C" fn on_crash(signal: c_int) {
     if let Some(Prepared { logfile, lines }) = PREPARED.get()
         && let Some((_, line)) = lines.iter().find(|(known, _)| *known == signal)
     {
+        crate::logging::flush();
+        // The default action of `SIGALRM` ends the process.
+        // SAFETY: `alarm` has no preconditions, and is async-signal-safe.
+        unsafe { libc::alarm(WRITE_TIMEOUT_SECONDS) };
         let file = logfile.as_ref().map(|path| {
             // SAFETY: the path ends with a zero.
             unsafe { libc::open(path.as_ptr(), libc::O_WRONLY | libc::O_APPEND) }

@@ -1,14 +1,18 @@
 //! The log of the process on the console or in a file, as text or as JSON.
 //!
 //! ```text
-//!  tracing ─▶ level, which can be changed ─▶ text | JSON ─▶ escaped ─▶ the console, or `logfile`
+//!  tracing ─▶ level, which can be changed ─▶ text | JSON ─▶ escaped ─▶ queue ─▶ the console, or `logfile`
 //! ```
 //!
 //! Clients choose some of the text: names, addresses, messages of scripts. So all control characters are
 //! escaped at the end, whatever they are in. Each event is one line.
 //!
+//! Logging never blocks, because a thread of its own does the writing. A process must therefore
+//! [`flush`] the log before it exits.
+//!
 //! Only binaries call `init`: a process has one log.
 
+mod queue;
 pub mod rate_limit;
 
 use std::borrow::Cow;
@@ -17,14 +21,16 @@ use std::fs::OpenOptions;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use aryavarth_settings::{Config, LogFormat, LogLevel};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
+
+pub use self::queue::{dropped_lines, flush, print_in_order};
 
 /// The prefix of the targets of all Aryavarth crates.
 const OURS: &str = "aryavarth";
@@ -63,13 +69,14 @@ pub struct Logging {
 
 /// Starts the log of this process. If it has one already, that one stays, and the returned handle
 /// has no effect.
-pub fn init(config: &Config, console: Console) -> Logging {
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub fn init(config: &Config, console: Console) -> io::Result<Logging> {
+    queue::start()?;
     let (filter, handle) = reload::Layer::new(filter(config.log_level));
-    let writer = match config.logfile.clone() {
-        Some(path) => BoxMakeWriter::new(move || Escaping(open(&path, console))),
-        None => BoxMakeWriter::new(move || Escaping(console.writer())),
-    };
-    let lines = fmt::layer().with_writer(writer);
+    let writer = QueuedWriter { logfile: config.logfile.as_deref().map(Arc::from), console };
+    let lines = fmt::layer().with_writer(move || Escaping(writer.clone()));
     let lines = match config.log_format {
         LogFormat::Text => {
             let for_people = config.logfile.is_none()
@@ -81,14 +88,37 @@ pub fn init(config: &Config, console: Console) -> Logging {
     };
     // Fails only if there is a log already.
     let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
-    Logging { filter: handle }
+    Ok(Logging { filter: handle })
 }
 
-/// The log file, or the console if it cannot be opened.
-fn open(path: &Path, console: Console) -> Box<dyn io::Write> {
-    match open_log(path) {
-        Ok(file) => Box::new(file),
-        Err(_) => console.writer(),
+/// Passes each line to the [`queue`].
+#[derive(Clone)]
+struct QueuedWriter {
+    logfile: Option<Arc<Path>>,
+    console: Console,
+}
+
+impl QueuedWriter {
+    /// Writes to the log file, or to the console if there is none or it cannot be opened. The file is opened
+    /// for each line, so that it can be rotated.
+    fn write_now(&self, line: &[u8]) -> io::Result<()> {
+        match self.logfile.as_deref().map(open_log) {
+            Some(Ok(mut file)) => file.write_all(line),
+            Some(Err(_)) | None => self.console.writer().write_all(line),
+        }
+    }
+}
+
+impl Write for QueuedWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let writer = self.clone();
+        let owned = line.to_vec();
+        queue::push(line.len(), move || writer.write_now(&owned));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -171,7 +201,7 @@ fn filter(level: LogLevel) -> Targets {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use super::*;
 

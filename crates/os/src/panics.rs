@@ -32,6 +32,7 @@ pub fn end_process_on_panic(exit_code: i32) {
             std::process::exit(exit_code);
         });
         log(panic, &place, None);
+        crate::logging::flush();
         std::process::exit(exit_code);
     }));
 }

@@ -66,10 +66,24 @@ fn main() -> ExitCode {
         Ok(read) => read,
         Err(error) => return misused(&error),
     };
-    match run(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(style),
+    finish(run(arguments), style)
+}
+
+/// Reports a failure after the last lines of the log, and returns the exit code. A blocked log delays the
+/// exit only briefly.
+fn finish(outcome: Result<()>, style: Style) -> ExitCode {
+    let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
+    if let Err(failure) = outcome {
+        logging::print_in_order(move || _ = failure.report(style));
     }
+    logging::flush();
+    code
+}
+
+/// Ends the process without a graceful shutdown, once the log is written.
+fn exit_now(exit: Exit) -> ! {
+    logging::flush();
+    std::process::exit(i32::from(exit.code()))
 }
 
 fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error> {
@@ -120,6 +134,7 @@ fn serve(
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
     config.mode().set_for_process();
     let logging = logging::init(&config, console);
+    let logging = logging.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     if config.daemonize == Switch::Yes && !redis::is_called() {
         tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");
     }
@@ -139,7 +154,8 @@ fn serve(
     let server = Arc::clone(running.server());
     running.wait().map_err(failure)?;
     if format == LogFormat::Text && stderr_is_watched() {
-        print_to_stderr(&format!("Stopped: {}.", server.farewell()));
+        let text = format!("Stopped: {}.", server.farewell());
+        logging::print_in_order(move || print_to_stderr(&text));
     }
     Ok(())
 }
@@ -251,11 +267,11 @@ fn watch_signals() -> io::Result<Arc<Started>> {
         match server {
             None if ends => {
                 tracing::info!("stopped by a signal during the start");
-                std::process::exit(i32::from(Exit::Done.code()));
+                exit_now(Exit::Done);
             }
             Some(_) if ends && asked.is_some_and(|(at, _)| at.elapsed() >= SAME_SIGNAL) => {
                 tracing::warn!("stopped at once by a second signal");
-                std::process::exit(i32::from(Exit::OutcomeUnknown.code()));
+                exit_now(Exit::OutcomeUnknown);
             }
             None => known.reload_later(),
             Some(Some(server)) => {
@@ -280,9 +296,7 @@ fn greet(running: &Running, console: Console) {
     let peers = config.peer_address.filter(|_| server.cluster.is_some());
     let peers = peers.map_or(String::new(), |peers| format!("  other nodes {peers}\n"));
     let admin = running.admin_address().map_or("none".to_owned(), |at| format!("http://{at}"));
-    // The pipe may be closed.
-    let _ = writeln!(
-        console.writer(),
+    let greeting = format!(
         "Aryavarth {version}\n  \
            clients     {addresses}\n\
          {peers}  \
@@ -295,6 +309,8 @@ fn greet(running: &Running, console: Console) {
         server.durability_text(),
         try_line(&config),
     );
+    // The pipe may be closed.
+    logging::print_in_order(move || _ = writeln!(console.writer(), "{greeting}"));
 }
 
 /// A command that the user can try.

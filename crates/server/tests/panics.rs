@@ -199,7 +199,7 @@ fn child() {
         running.wait().unwrap();
     }
     let port = config.port;
-    logging::init(&config, logging::Console::Stderr);
+    logging::init(&config, logging::Console::Stderr).unwrap();
     end_process_on_panic(EXIT_CODE);
     let disk = PanickingDisk::new(Arc::new(OsDisk::new()));
     let running = start_on(Arc::new(disk.clone()), config, &sources).unwrap();

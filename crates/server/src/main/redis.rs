@@ -71,10 +71,7 @@ pub fn main() -> ExitCode {
         RedisCall::Help => print(USAGE),
         RedisCall::Serve(arguments) => serve(arguments),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(Style::Text),
-    }
+    super::finish(outcome, Style::Text)
 }
 
 /// Gives a node of a cluster the addresses that Redis finds by itself.
@@ -144,6 +141,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         }
         running.server().loading.after(log_ready);
         if is_in_background {
+            // Scripts read the log file as soon as the parent has exited.
+            aryavarth_os::logging::flush();
             // The process that waits for the line may be gone.
             let _ = writeln!(io::stdout(), "ready");
         }

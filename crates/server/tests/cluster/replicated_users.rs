@@ -67,6 +67,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
     expect(&mut connect(&cluster, follower), &[("AUTH bob old", REFUSED)]);
     // Its file still has the old users.
     expect(&mut first_connection(&mut cluster, leader), &in_force);
+    cluster.await_log(leader, r#"users="bob default""#, 1);
     assert_eq!(cluster.count_in_log(leader, r#"users="bob default""#), 1);
 }
 

@@ -94,9 +94,9 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
     assert_eq!(ask(&mut it.client, "JSON.GET j"), Reply::Bulk(b"1".into()));
     assert_eq!(ask(&mut it.client, "EVAL return(1) 0"), Reply::Integer(1));
     assert_eq!(it.count(), Reply::Integer(1));
-    let logged = it.count_in_log("thread panicked, its work fails");
-    assert!(logged > 2 * cases.len());
-    assert_eq!(it.client.info("aryavarth_contained_panics"), logged.to_string());
+    let panics: usize = it.client.info("aryavarth_contained_panics").parse().unwrap();
+    assert!(panics > 2 * cases.len());
+    eventually("each is logged", || it.count_in_log("thread panicked, its work fails") == panics);
 }
 
 /// A pipeline fills one batch, in which a command may replace an element of an earlier one.
@@ -193,7 +193,7 @@ fn a_repeated_panic_does_not_fill_the_log() {
     let mut it = Planted::start();
     it.plant("pfcount");
     (0..300).for_each(|_| assert_error(&ask(&mut it.client, "PFCOUNT p"), INTERNAL));
-    assert_eq!(it.count_in_log("thread panicked, its"), 102);
+    eventually("102 are logged", || it.count_in_log("thread panicked, its") == 102);
 }
 
 #[test]

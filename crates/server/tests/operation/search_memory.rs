@@ -114,8 +114,12 @@ fn each_key_that_is_too_large_is_counted_and_logged_once() {
         assert_eq!(info[place.unwrap() + 1], Reply::Integer(count));
         let Some(Reply::Array(errors)) = info.last() else { panic!() };
         assert_eq!(errors.last(), Some(&Reply::Bulk(key.into())));
+        let is_about_key = |line: &str| line.contains("key not indexed") && line.contains(key);
+        aryavarth_testkit::eventually("the key is logged", || {
+            server.log().text().lines().any(is_about_key)
+        });
         let log = server.log().text();
-        let lines = log.lines().filter(|it| it.contains("key not indexed") && it.contains(key));
+        let lines = log.lines().filter(|it| is_about_key(it));
         assert_eq!(lines.count(), 1, "{log}");
     };
     for (key, count) in [("first", 1), ("second", 2), ("first", 2)] {

@@ -139,7 +139,9 @@ fn an_existing_store_is_served() {
     let directory = directory(&[]);
     run(&durable(directory.path()).start(), &["SET a 1"]);
     let server = transient(directory.path()).start();
-    assert!(server.log().text().contains("the directory has a store"));
+    aryavarth_testkit::eventually("the store is mentioned", || {
+        server.log().text().contains("the directory has a store")
+    });
     run(&server, &["SET b 1"]);
     server.kill();
     assert_eq!(keys(&durable(directory.path()).start()), 2);

@@ -1,0 +1,124 @@
+//! The bounded queue between the threads that log and the one thread that writes the log.
+//!
+//! A write to standard error blocks while its pipe is full, and a write to a file blocks while its disk
+//! hangs. A thread that logs may hold locks on which all clients depend, so it must never do that write
+//! itself. It appends to this queue instead. If the queue is full, the line is dropped and counted, and the
+//! log reports the number once it has caught up.
+//!
+//! A process has one log, so the state is global. That also lets a signal handler [`flush`] it.
+
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+use std::time::Duration;
+
+use super::AUDIT;
+
+/// Lines are dropped while the queue holds this many bytes.
+const CAPACITY: usize = 1 << 20;
+/// The memory that an entry needs in addition to its text, in bytes.
+const ENTRY_OVERHEAD: usize = 128;
+/// How often [`flush`] checks the queue.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(1);
+/// [`flush`] gives up after this many checks in a row at which no line has been written.
+const FLUSH_CHECKS_WITHOUT_PROGRESS: u32 = 1_000;
+/// [`flush`] gives up after this many checks even if the reader is only slow.
+const FLUSH_CHECKS: u32 = 5_000;
+
+struct Entry {
+    bytes: usize,
+    write: Box<dyn FnOnce() -> io::Result<()> + Send>,
+}
+
+static SENDER: OnceLock<Sender<Entry>> = OnceLock::new();
+static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static ACCEPTED: AtomicU64 = AtomicU64::new(0);
+static FINISHED: AtomicU64 = AtomicU64::new(0);
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// Starts the thread that writes the log, unless it is running.
+pub(super) fn start() -> io::Result<()> {
+    if SENDER.get().is_none() {
+        let (sender, receiver) = mpsc::channel();
+        thread::Builder::new().name("aryavarth-log".to_owned()).spawn(|| write_all(receiver))?;
+        // If another thread was faster, dropping the sender ends the new thread.
+        let _ = SENDER.set(sender);
+    }
+    Ok(())
+}
+
+/// Queues the output of a line of this many bytes, or drops it if the queue is full.
+pub(super) fn push(bytes: usize, write: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    if QUEUED_BYTES.load(Ordering::Relaxed) >= CAPACITY {
+        DROPPED.fetch_add(1, Ordering::Relaxed);
+    } else {
+        send(Entry { bytes: bytes + ENTRY_OVERHEAD, write: Box::new(write) });
+    }
+}
+
+/// Runs `print` on the log's thread after all earlier lines, or at once if the process has no log yet.
+///
+/// This is for the few messages that a server prints outside of its log, such as its greeting. They are
+/// never dropped.
+pub fn print_in_order(print: impl FnOnce() + Send + 'static) {
+    let write = move || {
+        print();
+        Ok(())
+    };
+    send(Entry { bytes: 0, write: Box::new(write) });
+}
+
+fn send(entry: Entry) {
+    let Some(sender) = SENDER.get() else { return drop((entry.write)()) };
+    QUEUED_BYTES.fetch_add(entry.bytes, Ordering::Relaxed);
+    ACCEPTED.fetch_add(1, Ordering::SeqCst);
+    // The receiver lives as long as the process.
+    let _ = sender.send(entry);
+}
+
+fn write_all(entries: Receiver<Entry>) {
+    let mut reported = 0;
+    for Entry { bytes, write } in entries {
+        let is_written = write().is_ok();
+        let is_drained = QUEUED_BYTES.fetch_sub(bytes, Ordering::Relaxed) - bytes < CAPACITY / 2;
+        if !is_written {
+            DROPPED.fetch_add(1, Ordering::Relaxed);
+        } else if is_drained && dropped_lines() > reported {
+            let lines = dropped_lines() - reported;
+            reported += lines;
+            // Audit lines may be among the lost ones, so no log level may hide this one.
+            tracing::warn!(
+                target: AUDIT,
+                lines,
+                "log lines dropped because the log could not be written fast enough: check the \
+                 program that reads it, or the disk of `logfile`"
+            );
+        }
+        FINISHED.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+/// Returns the number of lines that were lost because the queue was full or their write failed.
+pub fn dropped_lines() -> u64 {
+    DROPPED.load(Ordering::Relaxed)
+}
+
+/// Waits until the lines that are queued now are written. Call this before the process exits.
+///
+/// It gives up after about a second if the log is blocked, and after about five if it is slow. It neither
+/// locks nor allocates, so a signal handler may call it.
+pub fn flush() {
+    let accepted = ACCEPTED.load(Ordering::SeqCst);
+    let mut finished = FINISHED.load(Ordering::SeqCst);
+    let mut checks_without_progress = 0;
+    for _ in 0..FLUSH_CHECKS {
+        if finished >= accepted || checks_without_progress == FLUSH_CHECKS_WITHOUT_PROGRESS {
+            return;
+        }
+        thread::sleep(FLUSH_INTERVAL);
+        let before = std::mem::replace(&mut finished, FINISHED.load(Ordering::SeqCst));
+        checks_without_progress = if finished == before { checks_without_progress + 1 } else { 0 };
+    }
+}
