@@ -1,9 +1,10 @@
 //! What a node needs of the server around it.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::Messages;
+use aryavarth_replication::{Messages, Watchdog};
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
@@ -32,6 +33,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// The state of the search indexes on this node. It must not block.
     fn search_state(&self) -> SearchState;
+
+    /// Returns the watchdog of the server. The node calls this once, at its start.
+    fn watchdog(&self) -> Arc<Watchdog>;
 
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;

@@ -1,7 +1,94 @@
 //! Notifies the service manager of the server's state: `sd_notify(3)`.
+//!
+//! Sending blocks while the manager's socket is full, so a thread of its own does it.
+
+use std::sync::LazyLock;
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::time::Duration;
 
 use libsystemd::daemon::{self, NotifyState};
 use rustix::time::{ClockId, clock_gettime};
+
+/// Further notifications are dropped while this many are waiting to be sent.
+const QUEUE_LENGTH: usize = 64;
+/// How long [`notify`] waits for its notification to be sent.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of keep-alives within the timeout of the manager's watchdog.
+const KEEP_ALIVES_PER_TIMEOUT: u32 = 4;
+
+struct Notification {
+    states: Vec<NotifyState>,
+    /// Dropped once the notification is sent.
+    _sent: Sender<()>,
+}
+
+/// The queue of the sending thread, or `None` without a service manager.
+static QUEUE: LazyLock<Option<SyncSender<Notification>>> = LazyLock::new(|| {
+    std::env::var_os("NOTIFY_SOCKET")?;
+    let (sender, receiver) = mpsc::sync_channel(QUEUE_LENGTH);
+    let thread = std::thread::Builder::new().name("aryavarth-notify".to_owned());
+    let started = thread.spawn(|| send_all(receiver));
+    started
+        .inspect_err(|error| tracing::warn!(%error, "cannot notify the service manager"))
+        .ok()?;
+    Some(sender)
+});
+
+fn send_all(notifications: Receiver<Notification>) {
+    for notification in notifications {
+        let unsets_variable = false;
+        let states = &notification.states;
+        if let Err(error) = daemon::notify(unsets_variable, states) {
+            tracing::warn!(%error, "cannot notify the service manager: {states:?}");
+        }
+    }
+}
+
+/// Queues a notification. The returned channel is closed once it is sent or dropped.
+fn enqueue(states: Vec<NotifyState>) -> Receiver<()> {
+    let (sent, closed) = mpsc::channel();
+    if let Some(queue) = &*QUEUE {
+        // A manager that has left so many notifications unread is not waiting for this one.
+        let _ = queue.try_send(Notification { states, _sent: sent });
+    }
+    closed
+}
+
+fn monotonic_time() -> Duration {
+    let time = clock_gettime(ClockId::Monotonic);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Sends the keep-alives without which the service manager restarts the server: `WatchdogSec=` in systemd.
+#[derive(Debug)]
+pub struct KeepAlive {
+    interval: Duration,
+    /// When the next one is due, by the monotonic clock.
+    due_at: Duration,
+}
+
+impl KeepAlive {
+    /// Returns `None` unless the service manager expects keep-alives from this process.
+    pub fn requested() -> Option<KeepAlive> {
+        let unsets_variables = false;
+        let timeout = daemon::watchdog_enabled(unsets_variables).filter(|it| !it.is_zero())?;
+        Some(KeepAlive { interval: timeout / KEEP_ALIVES_PER_TIMEOUT, due_at: Duration::ZERO })
+    }
+
+    /// Returns the longest time that may pass between two calls of [`send_if_due`](KeepAlive::send_if_due).
+    pub fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    /// Sends a keep-alive unless the last one is recent. It does not block.
+    pub fn send_if_due(&mut self) {
+        let now = monotonic_time();
+        if now >= self.due_at {
+            self.due_at = now + self.interval;
+            enqueue(vec![NotifyState::Watchdog]);
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -11,22 +98,19 @@ pub enum Progress {
     Stopping,
 }
 
-/// Notifies the service manager, if there is one.
+/// Notifies the service manager, if there is one. Waits for at most a second, so that the notification is
+/// normally sent even if the process exits right afterwards.
 pub fn notify(progress: Progress) {
     let states = match progress {
         Progress::Ready => vec![NotifyState::Ready],
         Progress::Reloading => {
             // The service manager compares this with its own reading of the same clock.
-            let time = clock_gettime(ClockId::Monotonic);
-            let now = format!("MONOTONIC_USEC={}", time.tv_sec * 1_000_000 + time.tv_nsec / 1000);
+            let now = format!("MONOTONIC_USEC={}", monotonic_time().as_micros());
             vec![NotifyState::Reloading, NotifyState::Other(now)]
         }
         Progress::Stopping => vec![NotifyState::Stopping],
     };
-    let unsets_variable = false;
-    if let Err(error) = daemon::notify(unsets_variable, &states) {
-        tracing::warn!(%error, "cannot notify the service manager: {progress:?}");
-    }
+    let _ = enqueue(states).recv_timeout(SEND_TIMEOUT);
 }
 
 #[cfg(test)]

@@ -135,6 +135,9 @@ pub struct Answer {
     /// The node stops as soon as the other replicas can do without it.
     #[prost(bool, tag = "16")]
     pub stopping: bool,
+    /// A thread or the disk of the node has stopped making progress, so it should not become the leader.
+    #[prost(bool, tag = "20")]
+    pub stalling: bool,
     /// An answer without a known body is a refusal.
     #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub body: ::core::option::Option<answer::Body>,

@@ -20,6 +20,7 @@
 //! | `security/` | TLS, proof of the cluster's secret, identity of peers |
 //! | [`split`] | splitting a shard into two |
 //! | [`store`], [`engine`] | what the groups need from a store, as traits; their implementation by the engine |
+//! | `watchdog.rs` | [`Watchdog`]: whether the threads and the disk of a server complete their work |
 //! | `runtime.rs` | clock, timers and tasks |
 //! | `simulation/`, `testing.rs` | simulated clock and network; a store on a simulated disk |
 
@@ -44,6 +45,7 @@ mod runtime;
 mod security;
 mod signal;
 mod snapshot;
+mod watchdog;
 
 mod proto {
     #![allow(missing_docs, clippy::all, clippy::pedantic)]
@@ -79,3 +81,4 @@ pub use signal::Signal;
 pub use snapshot::progress::SnapshotProgress;
 pub use snapshot::throttle::Urgency;
 pub use store::{NodeStore, ShardData, ShardInstall};
+pub use watchdog::{Activity, OperationGuard, Progress, Stall, Watchdog};

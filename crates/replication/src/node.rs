@@ -29,6 +29,7 @@ use crate::raft::pledge;
 use crate::raft::renewals::Renewer;
 use crate::raft::replica::NodeContext;
 use crate::raft::status::Role;
+use crate::raft::stepping_down::StallCheck;
 use crate::raft::timing::Timing;
 use crate::runtime;
 use crate::security::acceptor::Incoming;
@@ -37,6 +38,7 @@ use crate::security::handshake::Secret;
 use crate::security::identity::{Identity, IdentityHeaders, NodeId, PROTOCOL, Roster};
 use crate::security::tls::Tls;
 use crate::store::NodeStore;
+use crate::watchdog::Watchdog;
 
 /// Maximum streams of one connection. A client that waits for a key through another node takes one.
 const STREAMS: u32 = 1 << 16;
@@ -55,6 +57,8 @@ pub struct NodeConfig {
     pub tls: Option<Tls>,
     /// Nodes that are known at the start.
     pub roster: Roster,
+    /// The node reports the progress of its own threads to it, and gives up leadership during a stall.
+    pub watchdog: Arc<Watchdog>,
 }
 
 pub struct Node {
@@ -100,9 +104,8 @@ impl Node {
             let socket =
                 TcpListener::bind(config.listen).await.map_err(|error| unusable(&error))?;
             let address = socket.local_addr().map_err(|error| unusable(&error))?;
-            let syncer = syncer(&store).map_err(|error| unusable(&error))?;
-            let (me, timing) = (config.identity.node, config.timing);
-            let context = NodeContext::new(me, store, syncer, peers, timing, peer_handler);
+            let syncer = syncer(&store, &config.watchdog).map_err(|error| unusable(&error))?;
+            let context = NodeContext::new(&config, store, syncer, peers, peer_handler);
             let node = Node::new(identity_headers, context, address);
             let incoming = Incoming::new(socket, tls, config.secret, config.timing);
             let server = serve(incoming, node.listener(), node.stop.subscribe());
@@ -132,11 +135,11 @@ impl Node {
             let (me, timing) = (config.identity.node, config.timing);
             let sim_endpoint = SimEndpoint { network: network.clone(), node: me };
             let peers = Peers::simulated(Arc::clone(&identity_headers), timing, sim_endpoint);
-            let syncer = syncer(&store).map_err(|error| Error::Listen {
+            let syncer = syncer(&store, &config.watchdog).map_err(|error| Error::Listen {
                 address: config.listen.to_string(),
                 cause: error.to_string(),
             })?;
-            let context = NodeContext::new(me, store, syncer, peers, timing, peer_handler);
+            let context = NodeContext::new(&config, store, syncer, peers, peer_handler);
             let node = Node::new(identity_headers, context, config.listen);
             network.open(me, config.listen.to_string(), host, node.listener());
             node.open_all()?;
@@ -150,9 +153,11 @@ impl Node {
         address: SocketAddr,
     ) -> Node {
         let (served, stop) = (ServedReplicas::default(), watch::Sender::new(false));
-        runtime::spawn(
-            context.ticker.clone().run(Renewer::new(&context, &served), stop.subscribe()),
-        );
+        runtime::spawn(context.ticker.clone().run(
+            Renewer::new(&context, &served),
+            StallCheck::new(&context, &served),
+            stop.subscribe(),
+        ));
         Node {
             identity_headers,
             context,
@@ -424,9 +429,9 @@ fn identity_headers(config: &NodeConfig) -> Result<Arc<IdentityHeaders>> {
     }))
 }
 
-fn syncer(store: &Arc<dyn NodeStore>) -> std::io::Result<Syncer> {
+fn syncer(store: &Arc<dyn NodeStore>, watchdog: &Arc<Watchdog>) -> std::io::Result<Syncer> {
     let store = Arc::clone(store);
-    Syncer::start(move || store.sync())
+    Syncer::start(watchdog, move || store.sync())
 }
 
 pub(crate) fn serve(

@@ -11,6 +11,7 @@ use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::{Data, Shutdown};
+use aryavarth_replication::Activity;
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;
@@ -74,13 +75,18 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
 
 fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<Consumer> = Vec::new();
+    let progress = server.watchdog.track(Activity::Changes);
     loop {
+        progress.advance();
         let is_last = server.data.shutdown().is_closing();
         waiting.append(&mut server.consumers.0.lock());
         if !waiting.is_empty() {
             stream.news.expect_commit();
         }
-        waiting.retain_mut(|consumer| serve(server, stream, consumer) == Served::Waiting);
+        waiting.retain_mut(|consumer| {
+            progress.advance();
+            serve(server, stream, consumer) == Served::Waiting
+        });
         if is_last {
             return;
         }

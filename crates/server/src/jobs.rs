@@ -19,6 +19,7 @@ use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Outcome, Unfinished};
 use aryavarth_data::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY, NO_MEMORY};
 use aryavarth_data::{ClientFlags, Data, Sender};
+use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_resp::{Protocol, Reply};
 
 pub(crate) use self::fetches::Fetches;
@@ -153,6 +154,13 @@ impl Jobs {
         self.background.start_shared(|| self.runner())?;
         self.pools().into_iter().for_each(Pool::allow_threads);
         Ok(())
+    }
+
+    /// Lets `watchdog` watch that the pools start their work. How long the work runs does not matter.
+    pub(crate) fn register_with(&self, watchdog: &Watchdog) {
+        for pool in self.pools() {
+            watchdog.watch(Activity::Jobs, pool.sampler());
+        }
     }
 
     fn pools(&self) -> [&Pool<Task>; 6] {

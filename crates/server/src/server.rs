@@ -38,6 +38,7 @@ use aryavarth_indexer::Indexer;
 use aryavarth_os::logging::Logging;
 use aryavarth_os::service_manager::{Progress, notify};
 use aryavarth_os::signals::Signal;
+use aryavarth_replication::Watchdog;
 use aryavarth_resp::{Caller, Limits};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -113,6 +114,8 @@ pub struct Server {
     /// Checkpoints by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
     pub workers: Arc<Workers>,
+    /// Decides whether the threads and the disk complete their work.
+    pub(crate) watchdog: Arc<Watchdog>,
     /// Why the server stops, unless a client or a signal asked for it.
     shutdown_reason: OnceLock<NodeError>,
 }

@@ -22,7 +22,7 @@ use aryavarth_connections::net::{Message, Socket, Wire};
 use aryavarth_connections::tls::{self, Tls};
 use aryavarth_data::{eviction, sweep};
 use aryavarth_replication::simulation::Host;
-use aryavarth_replication::{Group, Secret, Timing};
+use aryavarth_replication::{Activity, Group, Progress, Secret, Timing};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -32,6 +32,7 @@ use tokio::sync::Notify;
 use crate::command::registry;
 use crate::dispatch::node_host::ServerHost;
 use crate::error::{Error, Result};
+use crate::monitor::PROBE_INTERVAL;
 use crate::server::Server;
 use crate::server::build::{Parts, build};
 use crate::startup::clustered::{complete_batches, create_write_queues, wake_on_route_changes};
@@ -58,6 +59,15 @@ pub struct Setup {
     pub start: Start,
     /// Its simulated environment.
     pub simulated: Simulated,
+}
+
+/// Tests the simulated disk as often as a real server tests its own.
+async fn probe_disk(machine: Host, progress: Arc<Progress>) {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let _running = progress.begin();
+        machine.wait_while_frozen(Activity::Disk).await;
+    }
 }
 
 /// A server on a simulated machine.
@@ -131,6 +141,7 @@ impl SimServer {
         wake_on_route_changes(&shards, &server.workers);
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
+        machine.spawn(probe_disk(machine.clone(), server.watchdog.track(Activity::Disk)));
         let host = Arc::new(ServerHost(Arc::downgrade(&server)));
         let context = NodeContext { options: Arc::new(options), store, shards, views, host };
         let node = ClusterNode::start_simulated(context, start).await?;
@@ -163,7 +174,8 @@ impl SimServer {
 
     /// Why its `/readyz` would answer 503, if so.
     pub fn readiness_problem(&self) -> Option<String> {
-        crate::admin::cluster_problem(self.server.cluster.as_deref()?)
+        let stall = self.server.watchdog.stall().map(|stall| stall.to_string());
+        stall.or_else(|| crate::admin::cluster_problem(self.server.cluster.as_deref()?))
     }
 
     /// The shard of a key, as far as the node knows.

@@ -35,6 +35,7 @@ use crate::admin::Admin;
 use crate::cluster_wide::start::{admit_clients, hold_clients};
 use crate::command::registry;
 use crate::error::{Error, Result};
+use crate::monitor::{self, Periodic};
 use crate::psync::position::Position;
 use crate::psync::primary::succession;
 use crate::psync::replica;
@@ -59,6 +60,9 @@ pub struct Running {
     sentinel: Option<Sentinel>,
     /// Loads the data of a Redis.
     load: Option<JoinHandle<Loaded>>,
+    /// Runs until the end of the shutdown, during which the service manager may still expect keep-alives.
+    _monitor: Option<Periodic>,
+    disk_probe: Option<Periodic>,
 }
 
 impl Running {
@@ -91,6 +95,8 @@ impl Running {
             node.transfer_leaderships();
             drain::await_client_migration(self.server.cluster.as_deref(), &self.server.stats);
         }
+        self.server.watchdog.stop();
+        drop(self.disk_probe);
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);
         self.server.data.begin_closing();
@@ -170,7 +176,12 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 
 /// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
-    start_node_on(Arc::new(os_disk()), config, sources, start)
+    let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
+    if !running.server.transience.is_active() {
+        let probe = monitor::start_disk_probe(&running.server);
+        running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
+    }
+    Ok(running)
 }
 
 /// As [`start_node`], for tests that wrap the real disk.
@@ -395,12 +406,24 @@ fn launch(
     if let Some(cluster) = &server.cluster {
         admit_clients(cluster, &server.shared, &server.workers, server.data.shutdown());
     }
+    let monitor = monitor::start(&server).map_err(Error::io("start a thread"))?;
     if let Some(admin) = &admin {
         admin.set_server(&server);
     }
     log_start(&server, admin.as_ref());
     let queue = Arc::clone(&server.log.sync_queue);
-    Ok(Running { server, workers: handles, committer, queue, jobs, admin, sentinel, load: None })
+    Ok(Running {
+        server,
+        workers: handles,
+        committer,
+        queue,
+        jobs,
+        admin,
+        sentinel,
+        load: None,
+        _monitor: Some(monitor),
+        disk_probe: None,
+    })
 }
 
 /// Starts a single server without sockets, for its own connections. No key expires in it.
@@ -413,7 +436,18 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
     server.jobs.start(&server).map_err(Error::io("start a thread"))?;
     let jobs = vec![sweep::start(&server.data).map_err(Error::io("start a thread"))?];
     let queue = Arc::clone(&server.log.sync_queue);
-    Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
+    Ok(Running {
+        server,
+        workers,
+        committer,
+        queue,
+        jobs,
+        admin: None,
+        sentinel: None,
+        load: None,
+        _monitor: None,
+        disk_probe: None,
+    })
 }
 
 fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {

@@ -64,6 +64,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_replication::{Activity, Progress};
 use aryavarth_resp::Ahead;
 use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};
@@ -109,6 +110,8 @@ pub struct Worker {
     /// The queues to flush at the end of the round.
     touched: TouchedQueues,
     last_check: Duration,
+    /// Proves to the watchdog that the event loop runs.
+    progress: Arc<Progress>,
     /// Whether clients have yet to be notified of keys that have expired.
     has_expired_keys: bool,
 }
@@ -157,6 +160,7 @@ impl Worker {
             number,
             acceptor: Acceptor::new(listeners, poll.registry())?,
             connections: Connections::new(number, Arc::clone(&server), poll, handle),
+            progress: server.watchdog.track(Activity::Worker),
             server,
             inbox: VecDeque::new(),
             deliveries: Deliveries::default(),
@@ -250,6 +254,7 @@ impl Worker {
         self.connections.send_messages();
         if now.saturating_sub(self.last_check) >= TICK {
             self.last_check = now;
+            self.progress.advance();
             self.connections.check(now);
             self.acceptor.retry(&mut self.connections);
             self.subscription_check.begin(&self.connections);

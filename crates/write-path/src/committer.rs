@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use aryavarth::{Appended, Durability, KvStore, gathering_time};
 use aryavarth_cluster::clock;
+use aryavarth_replication::{Activity, Progress, Watchdog};
 use parking_lot::{Condvar, Mutex};
 
 use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQueues};
@@ -80,6 +81,10 @@ pub struct SyncQueue {
     last_operations: AtomicUsize,
     last_sync_nanos: AtomicU64,
     metrics: Arc<LogMetrics>,
+    /// The rounds of the committer's thread.
+    rounds: Progress,
+    /// The running sync, on whichever thread commits.
+    running_sync: Progress,
 }
 
 /// Requested syncs, by number.
@@ -98,6 +103,14 @@ impl SyncQueue {
 
     pub fn metrics(&self) -> &LogMetrics {
         &self.metrics
+    }
+
+    /// Lets `watchdog` watch the committer's thread and its syncs.
+    pub fn register_with(self: &Arc<Self>, watchdog: &Watchdog) {
+        let queue = Arc::clone(self);
+        watchdog.watch(Activity::SyncThread, move || queue.rounds.sample());
+        let queue = Arc::clone(self);
+        watchdog.watch(Activity::Disk, move || queue.running_sync.sample());
     }
 
     /// Adds a batch.
@@ -232,6 +245,7 @@ impl Committer {
         let mut synced_at = clock::monotonic();
         let mut volume = VolumeWatch::default();
         loop {
+            self.queue.rounds.advance();
             volume.look(&self.store);
             let interval = match self.policy.get() {
                 Durability::Interval(interval) => interval,
@@ -288,7 +302,9 @@ impl Committer {
 
     fn sync(&self) -> Result<(), aryavarth::Error> {
         let begun = clock::monotonic();
+        let running = self.queue.running_sync.begin();
         let outcome = self.store.sync();
+        drop(running);
         let took = clock::monotonic().saturating_sub(begun);
         self.queue.last_sync_nanos.store(took.as_nanos() as u64, Ordering::Relaxed);
         self.queue.metrics.sync(took, &outcome);

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aryavarth_replication::{Timeout, Timing};
+use aryavarth_replication::{Activity, Timeout, Timing};
 use aryavarth_topology::{
     MAX_VOTERS, META_GROUP, Mode, NodeId, NodeState, Reachability, Replicas, ShardId, Topology,
     wanted,
@@ -144,7 +144,9 @@ impl Evidence<'_> {
             groups.map(|(shard, group)| (shard, self.copies(shard, group))).collect();
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
-        let mut problems = self.outage_problems(&outages);
+        // A stall comes first, because it explains the missing copies and the outages that it causes.
+        let mut problems: Vec<Problem> = self.stalled_nodes().collect();
+        problems.extend(self.outage_problems(&outages));
         problems.extend(self.node_problems(&copies, &outages));
         problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
@@ -159,7 +161,8 @@ impl Evidence<'_> {
         if problems.is_empty() {
             problems.extend(self.elections());
         }
-        let state = match (outages.is_empty(), problems.is_empty()) {
+        let serves = outages.is_empty() && !copies.values().any(|it| self.is_stopped_by_stalls(it));
+        let state = match (serves, problems.is_empty()) {
             (false, _) => Condition::Down,
             (true, false) => Condition::AtRisk,
             (true, true) => Condition::Ok,
@@ -171,6 +174,34 @@ impl Evidence<'_> {
         let moves = self.mode().choose(moves, moves.min(1));
         let behind = nodes_behind(&copies);
         Summary { state, moves, problems, outages, behind }
+    }
+
+    /// Returns the cause if the last heartbeat of a node has reported a stall.
+    fn stall(&self, node: NodeId) -> Option<Activity> {
+        let is_member = self.topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
+        self.heartbeats.get(&node)?.stall.filter(|_| is_member)
+    }
+
+    /// Returns a problem for each stalled node. That includes unreachable nodes, because a stall can spread
+    /// to the thread that sends heartbeats.
+    fn stalled_nodes(&self) -> impl Iterator<Item = Problem> {
+        self.heartbeats.keys().filter_map(|&node| {
+            let activity = self.stall(node)?;
+            let state = if self.is_reachable(node) { "stalled" } else { "stalled when last seen" };
+            let what = format!("{}: {state}, {}", self.name(node), activity.symptom());
+            Some(Problem { what, action: Some(activity.advice().to_owned()) })
+        })
+    }
+
+    /// Returns whether stalls keep a shard from completing writes, although it may have a leader: either no
+    /// majority can sync its log, or no node is fit to lead it.
+    fn is_stopped_by_stalls(&self, copies: &Copies) -> bool {
+        let voting = copies.live.iter().copied().chain(catching_up(copies));
+        let stalls: Vec<Option<Activity>> = voting.map(|node| self.stall(NodeId(node))).collect();
+        let syncing =
+            stalls.iter().filter(|it| !matches!(it, Some(Activity::Disk | Activity::SyncThread)));
+        syncing.count() * 2 <= copies.live.len() + copies.missing.len()
+            || stalls.iter().all(Option::is_some)
     }
 
     /// Only a leader knows whether its followers could take over, so a group without one is a risk.
@@ -243,6 +274,11 @@ impl Evidence<'_> {
                 *seconds = missing.seconds.max(*seconds);
             }
         }
+        // The copies of a stalled node are silent or behind because of the stall, which has its own advice.
+        causes.retain(|(node, reason), _| {
+            !matches!(reason, Missing::Silent | Missing::Behind)
+                || self.stall(NodeId(*node)).is_none()
+        });
         // A full disk stops writes before it stops replicas.
         for (node, _) in self
             .heartbeats

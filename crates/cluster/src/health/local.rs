@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth::Fullness;
-use aryavarth_replication::{Node, Role};
+use aryavarth_replication::{Node, Role, Watchdog};
 use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -31,6 +31,7 @@ pub(crate) struct LocalHealth {
     lifetime: Arc<Lifetime>,
     shared_clock: Arc<SharedClock>,
     disk_speed: Arc<DiskSpeed>,
+    watchdog: Arc<Watchdog>,
     /// Replicas that have not caught up yet since the start.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
@@ -48,6 +49,7 @@ impl LocalHealth {
         lifetime: &Arc<Lifetime>,
         shared_clock: &Arc<SharedClock>,
         disk_speed: &Arc<DiskSpeed>,
+        watchdog: Arc<Watchdog>,
     ) -> LocalHealth {
         LocalHealth {
             context: context.clone(),
@@ -55,6 +57,7 @@ impl LocalHealth {
             lifetime: Arc::clone(lifetime),
             shared_clock: Arc::clone(shared_clock),
             disk_speed: Arc::clone(disk_speed),
+            watchdog,
             behind: AtomicUsize::new(0),
             is_disk_full: AtomicBool::new(false),
             large_packets: Mutex::default(),
@@ -109,6 +112,7 @@ impl LocalHealth {
                 .iter()
                 .any(|group| group.leadership().borrow().role == Role::Stopped),
             slow_sync_ms: self.slow_sync_ms(),
+            stall: self.watchdog.stall().map(|stall| stall.activity),
             search: self.context.host.search_state(),
         }
     }

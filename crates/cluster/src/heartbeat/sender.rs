@@ -135,7 +135,7 @@ impl HeartbeatSender {
     /// A heartbeat without the reports of groups.
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
         let options = &self.service.context.options;
-        let Health { leaving, disk_full, blocked, slow_sync_ms, search, .. } =
+        let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
             self.service.health.report();
         let (known, id) = (self.service.knowledge.lock(), self.service.knowledge.id());
         let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
@@ -163,6 +163,7 @@ impl HeartbeatSender {
             has_corrupt_records: self.service.corruption.counts().has_unrepaired(),
             disk_full,
             slow_sync_ms,
+            stall,
             search,
             loses_large_packets: self.service.health.loses_large_packets(),
             overdue,

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Group, GroupStatus, MemberRole, Role, Timeout, Timing};
+use aryavarth_replication::{Activity, Group, GroupStatus, MemberRole, Role, Timeout, Timing};
 use aryavarth_topology::{META_GROUP, Mode, NodeId, NodeSet, ShardId, group_name};
 use tokio::time::Instant;
 
@@ -42,6 +42,8 @@ pub(crate) enum Unfit {
     Behind,
     #[error("its disk is full")]
     DiskFull,
+    #[error("it is stalled: {}", .0.symptom())]
+    Stalled(Activity),
     #[error("its clock is wrong")]
     ClockWrong,
     #[error("its large packets are lost")]
@@ -94,6 +96,9 @@ pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     let Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
         return Err(Unfit::Leaving);
+    }
+    if let Some(activity) = health.stall {
+        return Err(Unfit::Stalled(activity));
     }
     if health.disk_full {
         return Err(Unfit::DiskFull);
@@ -349,6 +354,8 @@ mod tests {
         assert_eq!(fit_to_lead(behind), Err(Unfit::Behind));
         let full = Health { disk_full: true, ..Health::default() };
         assert_eq!(fit_to_lead(of(&full)), Err(Unfit::DiskFull));
+        let stalled = Health { stall: Some(Activity::Worker), ..Health::default() };
+        assert_eq!(fit_to_lead(of(&stalled)), Err(Unfit::Stalled(Activity::Worker)));
         let wrong = Health { clock_wrong: true, ..Health::default() };
         assert_eq!(fit_to_lead(of(&wrong)), Err(Unfit::ClockWrong));
         let leaving = Health { leaving: true, ..Health::default() };

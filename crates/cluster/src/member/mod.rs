@@ -158,6 +158,7 @@ impl Member {
             fill(&roster, topology);
             context.shards.slots().open(topology.shards().shards());
         }
+        let watchdog = context.host.watchdog();
         let config = NodeConfig {
             identity,
             secret: options.secret.clone(),
@@ -165,6 +166,7 @@ impl Member {
             timing: options.raft_timing(),
             tls: options.tls.clone(),
             roster,
+            watchdog: Arc::clone(&watchdog),
         };
         let questions = Arc::new(PeerRequestHandler::default());
         let split = Arc::<Notify>::default();
@@ -195,8 +197,14 @@ impl Member {
         let knowledge = Arc::new(Knowledge::new(identity.node, options.timing, &context.views));
         let peers = Arc::new(Peers::new(&node, &knowledge));
         let meta = Arc::new(MetaGroup::new(&context, &node, &knowledge, &peers, version_file));
-        let health =
-            Arc::new(LocalHealth::new(&context, &node, &lifetime, &shared_clock, &disk_speed));
+        let health = Arc::new(LocalHealth::new(
+            &context,
+            &node,
+            &lifetime,
+            &shared_clock,
+            &disk_speed,
+            watchdog,
+        ));
         let corruption = CorruptionReports::new(&context, &knowledge, &repairs, &identity_file);
         let rollback = RollbackDetector::new(&context, &node, &knowledge, positions, log_at_start);
         let heartbeats = Arc::new(Heartbeats::new(run, meta_term_at_start));

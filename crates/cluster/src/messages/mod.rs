@@ -21,6 +21,7 @@ pub(crate) mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_replication::Activity;
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{
     ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation, Usage,
@@ -190,6 +191,9 @@ pub struct Health {
     pub blocked: BTreeSet<u16>,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
     pub slow_sync_ms: u64,
+    /// The cause, while the node is stalled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall: Option<Activity>,
     #[serde(skip_serializing_if = "SearchState::is_ready")]
     pub search: SearchState,
 }
@@ -254,6 +258,9 @@ pub struct Heartbeat {
     pub disk_full: bool,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
     pub slow_sync_ms: u64,
+    /// The cause, while the node is stalled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall: Option<Activity>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub loses_large_packets: bool,
     #[serde(skip_serializing_if = "SearchState::is_ready")]
@@ -312,6 +319,7 @@ impl Heartbeat {
             has_stopped_replicas: !self.stopped.is_empty(),
             blocked: self.blocked.clone(),
             slow_sync_ms: self.slow_sync_ms,
+            stall: self.stall,
             search: self.search,
         }
     }

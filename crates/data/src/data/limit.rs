@@ -58,6 +58,12 @@ impl Data {
         self.store.slows_writers()
     }
 
+    /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.
+    pub fn awaited_eviction_steps(&self) -> Option<u64> {
+        let steps = self.eviction.steps.load(std::sync::atomic::Ordering::Relaxed);
+        (self.storing() == Storing::Waiting).then_some(steps)
+    }
+
     /// Called before a command runs. `stores` returns whether it may store something.
     #[inline]
     pub fn watch_volume(&self, stores: impl FnOnce() -> bool) {

@@ -73,6 +73,8 @@ pub struct Eviction {
     pub uses: Uses,
     /// Number of keys evicted since the start, or since `CONFIG RESETSTAT`.
     pub evicted: AtomicU64,
+    /// Number of times that the thread has compared the data with its limits, for the watchdog.
+    pub(crate) steps: AtomicU64,
     signal: Arc<Signal>,
 }
 
@@ -189,6 +191,7 @@ impl Evictor {
         data.eviction.uses.age(&data.store);
         if data.store.is_counting() {
             data.store.count_some(COUNTED_AT_ONCE);
+            data.eviction.steps.fetch_add(1, Ordering::Relaxed);
             data.limit.compare(data);
             return Some(Vec::new());
         }
@@ -240,6 +243,7 @@ impl Evictor {
     /// What this node must evict now. Lets commands that store something wait, if
     /// necessary.
     fn excess(&mut self, data: &Data) -> Amount {
+        data.eviction.steps.fetch_add(1, Ordering::Relaxed);
         let (excess, policy) = data.limit.compare(data);
         if self.policy.replace(policy) != Some(policy) {
             (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);

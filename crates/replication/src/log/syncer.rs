@@ -12,8 +12,10 @@
 
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use aryavarth::{Error, Result};
 use parking_lot::Mutex;
@@ -22,15 +24,68 @@ use tokio::sync::oneshot;
 
 #[cfg(feature = "simulation")]
 use crate::simulation::Host;
+use crate::watchdog::{Activity, OperationGuard, Progress, Watchdog};
+
+/// Bytes per second of the slowest disk that does not count as stalled.
+pub(crate) const SLOWEST_DISK: u64 = 4 << 20;
 
 type Completion = Box<dyn FnOnce(std::result::Result<(), &Error>) + Send>;
+
+enum Request {
+    Sync(Completion),
+    /// Makes an idle thread prove that it still runs.
+    Ping,
+}
+
+/// What the thread reports to the watchdog.
+struct Reporter {
+    watchdog: Arc<Watchdog>,
+    rounds: AtomicU64,
+    syncs: Arc<Progress>,
+    /// Bytes that were appended since the last sync began.
+    unsynced_bytes: AtomicU64,
+    is_ping_queued: AtomicBool,
+}
+
+impl Reporter {
+    fn new(watchdog: &Arc<Watchdog>) -> Arc<Reporter> {
+        let reporter = Arc::new(Reporter {
+            watchdog: Arc::clone(watchdog),
+            rounds: AtomicU64::new(0),
+            syncs: watchdog.track(Activity::Disk),
+            unsynced_bytes: AtomicU64::new(0),
+            is_ping_queued: AtomicBool::new(false),
+        });
+        let weak = Arc::downgrade(&reporter);
+        // A round is only due while a ping waits. Otherwise this thread would be blamed for a stuck ticker.
+        watchdog.watch(Activity::SyncThread, move || {
+            let reporter = weak.upgrade()?;
+            let is_due = reporter.is_ping_queued.load(Ordering::Relaxed);
+            is_due.then(|| reporter.rounds.load(Ordering::Relaxed))
+        });
+        reporter
+    }
+
+    /// Records the start of a sync, which may take longer the more bytes it has to write.
+    fn begin_sync(&self) -> OperationGuard<'_> {
+        let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
+        self.watchdog.allow_for_sync(Duration::from_secs(bytes / SLOWEST_DISK));
+        self.syncs.begin()
+    }
+
+    fn end_sync(&self, running: OperationGuard<'_>) {
+        drop(running);
+        self.watchdog.allow_for_sync(Duration::ZERO);
+    }
+}
 
 /// Cheap to clone. The thread ends when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Syncer(Arc<Shared>);
 
 struct Shared {
-    waiting: Mutex<Option<UnboundedSender<Completion>>>,
+    waiting: Mutex<Option<UnboundedSender<Request>>>,
+    reporter: Arc<Reporter>,
     failed: Arc<OnceLock<Error>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -40,33 +95,64 @@ impl Syncer {
     ///
     /// # Errors
     /// If the thread cannot be created.
-    pub fn start(sync: impl Fn() -> Result<()> + Send + 'static) -> io::Result<Syncer> {
+    pub fn start(
+        watchdog: &Arc<Watchdog>,
+        sync: impl Fn() -> Result<()> + Send + 'static,
+    ) -> io::Result<Syncer> {
         let (waiting, queue) = mpsc::unbounded_channel();
         let failed = Arc::new(OnceLock::new());
+        let reporter = Reporter::new(watchdog);
         #[cfg(feature = "simulation")]
         if let Some(host) = Host::current() {
-            let task = serve_simulated(host.clone(), queue, sync, Arc::clone(&failed));
+            let task = serve_simulated(
+                host.clone(),
+                queue,
+                sync,
+                Arc::clone(&failed),
+                Arc::clone(&reporter),
+            );
             host.spawn(task);
             let waiting = Mutex::new(Some(waiting));
-            return Ok(Syncer(Arc::new(Shared { waiting, failed, thread: Mutex::default() })));
+            return Ok(Syncer(Arc::new(Shared {
+                waiting,
+                reporter,
+                failed,
+                thread: Mutex::default(),
+            })));
         }
         let thread = {
             let failed = Arc::clone(&failed);
+            let reporter = Arc::clone(&reporter);
             std::thread::Builder::new()
                 .name("aryavarth-raft-sync".into())
-                .spawn(move || serve(queue, &sync, &failed))?
+                .spawn(move || serve(queue, &sync, &failed, &reporter))?
         };
         let (waiting, thread) = (Mutex::new(Some(waiting)), Mutex::new(Some(thread)));
-        Ok(Syncer(Arc::new(Shared { waiting, failed, thread })))
+        Ok(Syncer(Arc::new(Shared { waiting, reporter, failed, thread })))
     }
 
     /// Calls `done` once all earlier writes are durable, or with the error if they never will be.
     pub fn after_sync(&self, done: impl FnOnce(std::result::Result<(), &Error>) + Send + 'static) {
         let waiting = self.0.waiting.lock();
-        match waiting.as_ref().map(|waiting| waiting.send(Box::new(done))) {
-            Some(Ok(())) => {}
-            Some(Err(mpsc::error::SendError(done))) => done(Err(&Error::Closed)),
+        match waiting.as_ref().map(|waiting| waiting.send(Request::Sync(Box::new(done)))) {
+            Some(Err(mpsc::error::SendError(Request::Sync(done)))) => done(Err(&Error::Closed)),
+            Some(_) => {}
             None => unreachable!("taken only when the last handle is dropped"),
+        }
+    }
+
+    /// Records that the next sync has this many more bytes to write.
+    pub fn note_appended(&self, bytes: u64) {
+        self.0.reporter.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Wakes the thread without a sync, so that the watchdog sees its progress.
+    pub fn ping(&self) {
+        if !self.0.reporter.is_ping_queued.swap(true, Ordering::Relaxed)
+            && let Some(waiting) = &*self.0.waiting.lock()
+        {
+            // If the thread has ended, the watchdog reports that.
+            let _ = waiting.send(Request::Ping);
         }
     }
 
@@ -110,37 +196,50 @@ impl Drop for Shared {
 }
 
 fn serve(
-    mut queue: UnboundedReceiver<Completion>,
+    mut queue: UnboundedReceiver<Request>,
     sync: &impl Fn() -> Result<()>,
     failed: &OnceLock<Error>,
+    reporter: &Reporter,
 ) {
     let mut group = Vec::new();
     while let Some(first) = queue.blocking_recv() {
-        gather(&mut group, first, &mut queue);
-        complete(&mut group, sync, failed);
+        gather(&mut group, first, &mut queue, reporter);
+        if !group.is_empty() {
+            let running = reporter.begin_sync();
+            sync_unless_failed(sync, failed);
+            reporter.end_sync(running);
+            complete(&mut group, failed);
+        }
     }
 }
 
-/// Takes all waiting requests.
+/// Takes all waiting requests, and adds those that need a sync to `group`.
 fn gather(
     group: &mut Vec<Completion>,
-    first: Completion,
-    queue: &mut UnboundedReceiver<Completion>,
+    first: Request,
+    queue: &mut UnboundedReceiver<Request>,
+    reporter: &Reporter,
 ) {
-    group.push(first);
-    while let Ok(next) = queue.try_recv() {
-        group.push(next);
+    reporter.rounds.fetch_add(1, Ordering::Relaxed);
+    for request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())) {
+        match request {
+            Request::Sync(done) => group.push(done),
+            Request::Ping => reporter.is_ping_queued.store(false, Ordering::Relaxed),
+        }
     }
 }
 
-/// Syncs once, and completes all requests.
-fn complete(group: &mut Vec<Completion>, sync: &impl Fn() -> Result<()>, failed: &OnceLock<Error>) {
+fn sync_unless_failed(sync: &impl Fn() -> Result<()>, failed: &OnceLock<Error>) {
     if failed.get().is_none()
         && let Err(error) = sync()
     {
         tracing::error!(%error, "fsync failed: this node accepts no more writes");
         failed.get_or_init(|| error);
     }
+}
+
+/// Completes all requests after a sync.
+fn complete(group: &mut Vec<Completion>, failed: &OnceLock<Error>) {
     let outcome = failed.get().map_or(Ok(()), Err);
     for done in group.drain(..) {
         done(outcome);
@@ -151,30 +250,42 @@ fn complete(group: &mut Vec<Completion>, sync: &impl Fn() -> Result<()>, failed:
 #[cfg(feature = "simulation")]
 async fn serve_simulated(
     host: Host,
-    mut queue: UnboundedReceiver<Completion>,
+    mut queue: UnboundedReceiver<Request>,
     sync: impl Fn() -> Result<()>,
     failed: Arc<OnceLock<Error>>,
+    reporter: Arc<Reporter>,
 ) {
     use aryavarth::planted::{Planted, is_planted};
 
     let mut group = Vec::new();
     while let Some(first) = queue.recv().await {
-        gather(&mut group, first, &mut queue);
+        host.wait_while_frozen(Activity::SyncThread).await;
+        gather(&mut group, first, &mut queue, &reporter);
+        if group.is_empty() {
+            continue;
+        }
         if is_planted(Planted::AckBeforeSync) {
             group.drain(..).for_each(|done| done(Ok(())));
         }
+        let running = reporter.begin_sync();
         tokio::time::sleep(host.sync_takes()).await;
-        complete(&mut group, &sync, &failed);
+        host.wait_while_frozen(Activity::Disk).await;
+        sync_unless_failed(&sync, &failed);
+        reporter.end_sync(running);
+        complete(&mut group, &failed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use super::*;
+
+    fn watchdog() -> Arc<Watchdog> {
+        Arc::new(Watchdog::for_standalone_server())
+    }
 
     #[test]
     fn one_sync_completes_all_waiting_requests_in_order() {
@@ -182,7 +293,7 @@ mod tests {
         let (release, released) = mpsc::channel::<()>();
         let syncer = {
             let syncs = Arc::clone(&syncs);
-            Syncer::start(move || {
+            Syncer::start(&watchdog(), move || {
                 syncs.fetch_add(1, Ordering::SeqCst);
                 // The first sync lasts until all requests are made.
                 let _ = released.recv();
@@ -207,7 +318,7 @@ mod tests {
         let syncs = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&syncs);
         let (begun, begins) = mpsc::channel();
-        let syncer = Syncer::start(move || {
+        let syncer = Syncer::start(&watchdog(), move || {
             begun.send(()).unwrap();
             std::thread::sleep(Duration::from_millis(20));
             counter.fetch_add(1, Ordering::SeqCst);
@@ -226,7 +337,7 @@ mod tests {
     async fn all_requests_fail_after_a_failed_sync() {
         let calls = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&calls);
-        let syncer = Syncer::start(move || {
+        let syncer = Syncer::start(&watchdog(), move || {
             if counter.fetch_add(1, Ordering::SeqCst) == 1 {
                 return Err(Error::Fenced { cause: "planted".into() });
             }

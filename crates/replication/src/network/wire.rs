@@ -183,7 +183,7 @@ pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
         Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Response::Refused | Response::Contradiction(_) => None,
     };
-    proto::Answer { id: 0, body, fullness: fullness as u32, backlog: None, stopping: false }
+    proto::Answer { body, fullness: fullness as u32, ..proto::Answer::default() }
 }
 
 pub(crate) fn to_answer(answer: &proto::Answer) -> Response {

@@ -22,6 +22,7 @@ use crate::log::syncer::Syncer;
 use crate::network::listener::PeerHandler;
 use crate::network::peers::{Peer, Peers};
 use crate::network::wire;
+use crate::node::NodeConfig;
 use crate::proto;
 use crate::raft::apply_gate::Gate;
 use crate::raft::delays::Feedback;
@@ -33,12 +34,14 @@ use crate::raft::needed::{self, Needed};
 use crate::raft::pledge;
 use crate::raft::state::{Actions, State};
 use crate::raft::status::Leadership;
+use crate::raft::stepping_down::hand_over_if_stalled;
 use crate::raft::ticker::Ticker;
 use crate::raft::timing::Timing;
 use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
 use crate::snapshot::progress::Transfers;
 use crate::store::NodeStore;
+use crate::watchdog::Watchdog;
 
 /// Called with the answer to the request of a peer. It must not block.
 pub(crate) type Respond = Box<dyn FnOnce(proto::Answer) + Send>;
@@ -54,21 +57,30 @@ pub(crate) struct NodeContext {
     pub timing: Timing,
     pub ticker: Ticker,
     pub idle: IdleGroups,
+    pub watchdog: Arc<Watchdog>,
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
 }
 
 impl NodeContext {
     pub fn new(
-        node: NodeId,
+        config: &NodeConfig,
         store: Arc<dyn NodeStore>,
         syncer: Syncer,
         peers: Peers,
-        timing: Timing,
         peer_handler: Option<Arc<dyn PeerHandler>>,
     ) -> NodeContext {
-        let (caches, ticker) = (EntryCaches::default(), Ticker::default());
-        let idle = IdleGroups::default();
-        NodeContext { node, store, syncer, caches, peers, timing, ticker, idle, peer_handler }
+        NodeContext {
+            node: config.identity.node,
+            store,
+            syncer,
+            caches: EntryCaches::default(),
+            peers,
+            timing: config.timing,
+            ticker: Ticker::default(),
+            idle: IdleGroups::default(),
+            watchdog: Arc::clone(&config.watchdog),
+            peer_handler,
+        }
     }
 }
 
@@ -103,6 +115,7 @@ pub(crate) struct Replica {
     pub peers: Peers,
     ticker: Ticker,
     idle: IdleGroups,
+    watchdog: Arc<Watchdog>,
 }
 
 impl Replica {
@@ -140,6 +153,7 @@ impl Replica {
             peers: context.peers.clone(),
             ticker: context.ticker.clone(),
             idle: context.idle.clone(),
+            watchdog: Arc::clone(&context.watchdog),
         }))
     }
 
@@ -166,6 +180,7 @@ impl Replica {
             return Err(cause.clone());
         }
         state.raft.set_time(Moment::now().into());
+        state.is_stalled = self.watchdog.stall().is_some();
         let result = input(&mut state);
         let actions = state.take_actions(self.shard);
         self.publish(&mut state);
@@ -206,7 +221,8 @@ impl Replica {
         });
         for (answer, respond) in actions.answers {
             let answer = wire::answer(answer, self.store.fullness());
-            respond(proto::Answer { backlog, stopping: actions.stopping, ..answer });
+            let stalling = self.watchdog.is_stalling();
+            respond(proto::Answer { backlog, stopping: actions.stopping, stalling, ..answer });
         }
         actions.outcomes.into_iter().for_each(|(done, outcome)| done(outcome));
         self.changed.notify_waiters();
@@ -269,6 +285,7 @@ impl Replica {
                 let backlog = received.backlog.map(wire::to_backlog);
                 let feedback = Feedback { backlog, bytes, stopping: received.stopping };
                 state.delays.note(&state.raft, ticket.to, feedback, self.timing);
+                hand_over_if_stalled(state, self, ticket.to, &received);
             }
         });
     }

@@ -1,6 +1,7 @@
 //! What the lock of a replica protects: the Raft core, and everything that waits for it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use aryavarth_raft::{Idle, Membership, Obstacle, Output, Reply, Response};
 use aryavarth_topology::group_name;
@@ -17,6 +18,7 @@ use crate::raft::group::key_watch::Unwritten;
 use crate::raft::needed;
 use crate::raft::replica::Respond;
 use crate::raft::status::{self, Leadership, Role};
+use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::Moment;
 
 /// Called with the outcome of a proposal.
@@ -26,6 +28,10 @@ pub(crate) const STOPPED_EARLY: Error =
     Error::Unknown { cause: "the group stopped before the entry was applied" };
 const DEPOSED: Error =
     Error::Unknown { cause: "leadership changed before the entry was known to be committed" };
+
+/// How much longer than the other voters a stalled node waits before it campaigns. It must campaign
+/// eventually, because it may be the only running node that has all committed entries.
+const STALLED_CAMPAIGN_DELAY: Timeout = Timeout::from_secs(5);
 
 pub(crate) struct State {
     pub raft: Raft,
@@ -43,6 +49,8 @@ pub(crate) struct State {
     pub delays: Delays,
     /// When the writes that the writer is performing count as stalled.
     pub write_deadline: Option<Moment>,
+    /// Whether the [watchdog](crate::watchdog) reported a stall when the current step began.
+    pub is_stalled: bool,
     /// Set when this node steps down because its entries did not reach a majority.
     pub could_not_commit: bool,
     /// Whether the replica is in the [table of idle groups](crate::raft::idle).
@@ -84,6 +92,7 @@ impl State {
             backlog: BacklogMeter::default(),
             delays: Delays::default(),
             write_deadline: None,
+            is_stalled: false,
             could_not_commit: false,
             is_idle: false,
             becomes_idle: None,
@@ -126,7 +135,7 @@ impl State {
 
     /// Acts on timeouts. A leader whose writes are stalled resigns: it sends no entries, and its
     /// heartbeats would prevent an election.
-    pub fn tick(&mut self, shard: ShardId, now: Moment) {
+    pub fn tick(&mut self, shard: ShardId, now: Moment, timing: Timing) {
         if self.write_deadline.is_some_and(|deadline| now > deadline)
             && self.role() == Role::Leader
             && !self.raft.members().is_only_voter(self.raft.node())
@@ -134,13 +143,33 @@ impl State {
             tracing::warn!("{}: disk stalled; this node steps down", group_name(shard));
             self.raft.resign();
         }
-        self.raft.tick();
+        if self.campaign_delay(timing).is_zero() {
+            self.raft.tick();
+        } else if now >= self.deadline(timing) {
+            self.raft.campaign();
+        }
     }
 
-    /// On the leader: sends heartbeats, or becomes idle if they would say nothing new.
+    /// Returns when the next timeout ends.
+    pub fn deadline(&self, timing: Timing) -> Moment {
+        Moment::from(self.raft.deadline() + self.campaign_delay(timing))
+    }
+
+    fn campaign_delay(&self, timing: Timing) -> Duration {
+        let yields = self.is_stalled
+            && self.role() != Role::Leader
+            && !self.raft.members().is_only_voter(self.raft.node());
+        if yields { timing.of(STALLED_CAMPAIGN_DELAY) } else { Duration::ZERO }
+    }
+
+    /// On the leader: sends heartbeats, or becomes idle if they would say nothing new. A stalled leader
+    /// stays awake, because it finds its successor by the answers.
     pub fn heartbeat(&mut self) {
         let news = (self.raft.log().last(), needed::report(&self.raft));
-        if std::mem::replace(&mut self.announced, news) == news && !self.delays.has_backlog() {
+        if std::mem::replace(&mut self.announced, news) == news
+            && !self.delays.has_backlog()
+            && !self.is_stalled
+        {
             self.becomes_idle = self.raft.idle_leader();
         }
         if self.becomes_idle.is_none() {
@@ -278,12 +307,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use aryavarth_raft::{Log, Stored, Vote};
 
     use super::*;
-    use crate::raft::timing::Timing;
     use crate::security::identity::NodeId;
 
     const SHARD: ShardId = ShardId(1);
@@ -317,9 +343,9 @@ mod tests {
         for (voters, role) in [(3, Role::Follower), (1, Role::Leader)] {
             let mut state = leader(voters, now);
             state.write_deadline = Some(now);
-            state.tick(SHARD, now);
+            state.tick(SHARD, now, Timing::quick());
             assert_eq!(state.role(), Role::Leader);
-            state.tick(SHARD, now + Duration::from_millis(1));
+            state.tick(SHARD, now + Duration::from_millis(1), Timing::quick());
             assert_eq!(state.role(), role);
         }
     }

@@ -1,4 +1,16 @@
-//! A leader with a corrupt log steps down.
+//! A leader steps down if it is stalled, or if its log is corrupt.
+//!
+//! # A stalled leader
+//!
+//! While the [watchdog](crate::watchdog) reports a stall, the leader transfers each group to the first
+//! healthy voter that answers it. If the transfer does not complete, as when the leader cannot sync its last
+//! entries, it resigns and the others hold an election. This needs only the lock of the replica and the
+//! threads that send heartbeats. If those are stuck too, the heartbeats stop, which also causes an election.
+//!
+//! A leader stays if no follower is healthy, as when all nodes share one storage system that hangs. An
+//! election would not help then, and would interrupt the reads that the leader can still answer.
+//!
+//! # A corrupt log
 //!
 //! ```text
 //!  an entry cannot be applied ─▶ retried (see `apply_gate`), still votes ─▶ steps down whenever it leads
@@ -11,16 +23,85 @@
 //! A leader that cannot read an entry steps down, because the next leader may have a good copy.
 //! After the purge, this node sends a snapshot to any follower that needs the entry.
 
-use aryavarth_topology::group_name;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::entry_log::EntryIndex;
+use aryavarth::Fullness;
+use aryavarth_raft::{OnTimeout, Time};
+use aryavarth_topology::group_name;
+
+use crate::entry_log::{EntryIndex, ShardId};
 use crate::error::Error;
+use crate::log::syncer::Syncer;
+use crate::network::listener::ServedReplicas;
+use crate::network::wire;
+use crate::proto;
 use crate::raft::group::Group;
+use crate::raft::replica::{NodeContext, Replica};
+use crate::raft::state::State;
 use crate::raft::status::Role;
+use crate::security::identity::NodeId;
+use crate::watchdog::{Activity, Progress, Watchdog};
 
 /// Interval between attempts to step down.
 const INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the ticker does for the watchdog at each heartbeat.
+pub(crate) struct StallCheck {
+    watchdog: Arc<Watchdog>,
+    ticks: Arc<Progress>,
+    syncer: Syncer,
+    served: ServedReplicas,
+}
+
+impl StallCheck {
+    pub fn new(context: &NodeContext, served: &ServedReplicas) -> StallCheck {
+        StallCheck {
+            watchdog: Arc::clone(&context.watchdog),
+            ticks: context.watchdog.track(Activity::Replication),
+            syncer: context.syncer.clone(),
+            served: served.clone(),
+        }
+    }
+
+    /// Proves that the ticker runs, asks the syncer to do the same, and updates the verdict. During a
+    /// stall, returns the shards that this node leads, which must send heartbeats even if they are idle.
+    pub fn run(&self) -> Vec<ShardId> {
+        self.ticks.advance();
+        self.syncer.ping();
+        self.watchdog.check();
+        if self.watchdog.stall().is_none() {
+            return Vec::new();
+        }
+        let replicas = self.served.all().into_iter();
+        let led = replicas.filter(|replica| replica.leadership.borrow().role == Role::Leader);
+        led.map(|replica| replica.shard).collect()
+    }
+}
+
+/// Begins a transfer to `follower` if this node is a stalled leader, and `answer` shows that the follower
+/// would do better.
+pub(crate) fn hand_over_if_stalled(
+    state: &mut State,
+    replica: &Replica,
+    follower: NodeId,
+    answer: &proto::Answer,
+) {
+    if !state.is_stalled {
+        return;
+    }
+    // The only timeout of a leader is that of a running transfer.
+    let may_transfer = state.raft.deadline() == Time::NEVER;
+    let is_healthy = !answer.stalling
+        && !answer.stopping
+        && wire::to_fullness(answer) < Fullness::Full
+        && state.delays.of(&state.raft, follower, replica.timing).is_none();
+    // The core refuses unless this node leads and the follower is a voter.
+    if may_transfer && is_healthy && state.raft.transfer(follower, OnTimeout::Resign).is_ok() {
+        let group = group_name(replica.shard);
+        tracing::warn!("{group}: this node is stalled, and steps down for node {follower}");
+    }
+}
 
 /// Steps down whenever an entry cannot be applied, until the group stops.
 pub(crate) async fn step_down_while_blocked(group: Group) {

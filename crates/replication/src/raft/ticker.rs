@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::entry_log::ShardId;
 use crate::raft::renewals::Renewer;
+use crate::raft::stepping_down::StallCheck;
 use crate::runtime::{self, Moment};
 
 /// Cheap to clone.
@@ -35,7 +36,12 @@ impl Ticker {
     }
 
     /// Runs until the node stops.
-    pub async fn run(self, renewer: Renewer, mut stopping: watch::Receiver<bool>) {
+    pub async fn run(
+        self,
+        renewer: Renewer,
+        stall_check: StallCheck,
+        mut stopping: watch::Receiver<bool>,
+    ) {
         let Renewer { timing, served, idle, .. } = &renewer;
         let interval = Duration::from_millis(timing.heartbeat);
         let mut heartbeat_at = Moment::now() + interval;
@@ -59,14 +65,15 @@ impl Ticker {
             if is_heartbeat_due {
                 heartbeat_at = now + interval;
                 due.extend(idle.tick(served.shards(), now.into()));
+                due.extend(stall_check.run());
             }
             for replica in due.into_iter().filter_map(|shard| served.get(shard)) {
                 let deadline = replica.step(|state| {
-                    state.tick(replica.shard, now);
+                    state.tick(replica.shard, now, *timing);
                     if is_heartbeat_due {
                         state.heartbeat();
                     }
-                    Moment::from(state.raft.deadline())
+                    state.deadline(*timing)
                 });
                 let near = deadline.ok().filter(|at| *at < heartbeat_at);
                 deadlines.extend(near.map(|at| (at, replica.shard)));

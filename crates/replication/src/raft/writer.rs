@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 
 use crate::entry_log::{EntryIndex, EntryLog, NewEntry, Payload};
 use crate::error::{Error, Result};
-use crate::log::syncer::Syncer;
+use crate::log::syncer::{SLOWEST_DISK, Syncer};
 use crate::raft::entry::{self, Entry, Write, weight, work_of};
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::stepping_down::purge_corrupt_entries;
@@ -41,8 +41,6 @@ const REQUEST_BYTES: u64 = 1 << 20;
 const REQUEST_ENTRIES: u64 = 1024;
 /// Maximum work, in effects, that is written or encoded on a thread that serves other groups.
 const INLINE_WORK: usize = 4096;
-/// Bytes per second of the slowest disk that does not count as stalled.
-const SLOWEST_DISK: u64 = 4 << 20;
 /// Maximum wait of a follower for its compaction. Its answers wait too, and they renew the lease.
 const MAX_COMPACTION_WAIT: Timeout = Timeout::from_millis(100);
 /// How often it checks meanwhile.
@@ -182,6 +180,7 @@ impl Writer {
         if is_planted(Planted::AppliedBeforeCommitted) {
             self.replica.log.apply(last)?;
         }
+        self.syncer.note_appended(entries.iter().map(weight).sum());
         self.replica.marks.note_appended(&entries);
         self.replica.cache.push(entries);
         Ok(())

@@ -22,8 +22,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
+use crate::watchdog::Activity;
+
 /// The true rate of a clock, in millionths.
 const MILLION: u128 = 1_000_000;
+/// How often a frozen activity checks whether it may continue.
+const THAW_INTERVAL: Duration = Duration::from_millis(20);
 
 thread_local! {
     static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };
@@ -48,6 +52,7 @@ struct State {
     random: Random,
     pace: Pace,
     effect_time: Duration,
+    frozen: Option<Activity>,
     life: Life,
     sleepers: Vec<Waker>,
     tasks: Vec<AbortHandle>,
@@ -87,6 +92,7 @@ impl Host {
             random,
             pace,
             effect_time: Duration::ZERO,
+            frozen: None,
             life: Life::Running,
             sleepers,
             tasks,
@@ -181,6 +187,20 @@ impl Host {
         let time = self.state().effect_time.mul_f64(effects as f64);
         if !time.is_zero() {
             tokio::time::sleep(time).await;
+        }
+    }
+
+    /// Makes one activity hang while all other tasks keep running. `None` lets it continue. The disk, the
+    /// sync thread and the worker can be frozen.
+    pub fn freeze(&self, activity: Option<Activity>) {
+        self.state().frozen = activity;
+    }
+
+    /// Returns once `activity` is not [frozen](Host::freeze).
+    pub async fn wait_while_frozen(&self, activity: Activity) {
+        let is_frozen = || self.state().frozen == Some(activity);
+        while is_frozen() {
+            tokio::time::sleep(THAW_INTERVAL).await;
         }
     }
 

@@ -158,6 +158,7 @@ pub fn config(number: u8, port: u16) -> NodeConfig {
         timing: Timing::quick(),
         tls: None,
         roster: Roster::default(),
+        watchdog: Arc::new(aryavarth_replication::Watchdog::for_node(Timing::quick())),
     }
 }
 

@@ -1,11 +1,12 @@
 //! The health of the server, for `/healthz` and `/readyz`.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use aryavarth::Fullness;
 use aryavarth_cluster::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
 use aryavarth_data::Data;
-use aryavarth_replication::{Group, Role};
+use aryavarth_replication::{Group, Role, Stall};
 use aryavarth_topology::{META_GROUP, Mode};
 use aryavarth_write_path::BatchError;
 
@@ -15,6 +16,8 @@ use crate::server::{LogState, Server};
 
 /// Maximum number of shards that a message names.
 const MAX_NAMED: usize = 16;
+/// A stall that lasts this long also fails the liveness check, so that the server is restarted.
+const RESTART_AFTER_STALL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -45,6 +48,8 @@ pub enum Trouble {
     Fenced(String),
     /// Writes succeed, but do not reach the backup.
     Backup(String),
+    /// A thread or the disk has stopped completing work.
+    Stalled(Stall),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +86,11 @@ impl Health {
             let problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: Phase::Ending, trouble: None, problem };
         }
+        // This comes before all checks that take locks, because the stuck thread may hold one of them.
+        if let Some(stall) = server.watchdog.stall() {
+            let trouble = Some(Trouble::Stalled(stall));
+            return Health { phase: Phase::Serving, trouble, problem: Some(stall.to_string()) };
+        }
         if server.loading.refuses_clients() {
             return Health { phase: Phase::Starting, trouble: None, problem: None };
         }
@@ -94,6 +104,10 @@ impl Health {
     pub fn is_well(&self) -> Verdict {
         match &self.trouble {
             Some(Trouble::Fenced(reason)) => Err(reason.clone()),
+            Some(Trouble::Stalled(stall)) if stall.duration >= RESTART_AFTER_STALL => {
+                Err(stall.to_string())
+            }
+            Some(Trouble::Stalled(_)) => Ok("stalled; see /readyz"),
             // A restart would not help, and clients are served.
             Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
             _ => Ok(self.phase.word()),
@@ -213,5 +227,15 @@ mod tests {
         assert_eq!(full.is_ready(), Err("disk full: alone".to_owned()));
         let full = Health { problem: None, ..full };
         assert_eq!(full.is_ready(), Ok("serving; disk full: only reads and deletes"));
+    }
+
+    #[test]
+    fn only_a_lasting_stall_asks_for_a_restart() {
+        let is_well = |seconds| {
+            let activity = aryavarth_replication::Activity::Worker;
+            let stall = Stall { activity, duration: Duration::from_secs(seconds) };
+            health(Phase::Serving, Some(Trouble::Stalled(stall))).0
+        };
+        assert!(is_well(59) && !is_well(60));
     }
 }

@@ -26,7 +26,8 @@ use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::stats::{CommandTotals, Stats};
 use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_data::Data;
-use aryavarth_os::process;
+use aryavarth_os::{logging, process};
+use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::Database;
 use aryavarth_write_path::metrics::Histogram;
@@ -68,6 +69,7 @@ impl Collector for Figures {
         of_process(&mut page)?;
         of_health(&mut page, &Health::of(&self.slot))?;
         let Some(server) = self.slot.server() else { return Ok(()) };
+        of_watchdog(&mut page, &server.watchdog)?;
         of_commands(&mut page, &server.stats)?;
         waits::of_waits(&mut page, &server.stats)?;
         of_log(&mut page, &server.log)?;
@@ -218,6 +220,12 @@ fn of_process(page: &mut Page<'_>) -> fmt::Result {
         Some(&Unit::Bytes),
         usage.virtual_memory,
     )?;
+    page.counter(
+        "aryavarth_log_dropped_lines",
+        "Log lines that were dropped because the log could not be written",
+        None,
+        logging::dropped_lines(),
+    )?;
     page.gauge("process_open_fds", "Open files", None, usage.open_files)?;
     page.gauge("process_max_fds", "Most files that may be open", None, usage.most_files)
 }
@@ -243,6 +251,19 @@ fn of_health(page: &mut Page<'_>, health: &Health) -> fmt::Result {
         None,
         flag(full),
     )
+}
+
+fn of_watchdog(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Result {
+    let help = "Times that a thread or the disk stopped completing work";
+    page.counter("aryavarth_stalls", help, None, watchdog.stall_count())?;
+    let cause = watchdog.stall().map(|stall| stall.activity);
+    let help = "1 while the server is stalled by this cause";
+    let mut family = page.describe("aryavarth_stalled", help, None, MetricType::Gauge)?;
+    for activity in Activity::ALL {
+        let labels = [("cause", activity.label())];
+        family.encode_family(&labels)?.encode_gauge(&i64::from(cause == Some(activity)))?;
+    }
+    Ok(())
 }
 
 fn of_commands(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {

@@ -37,9 +37,10 @@ pub fn object(slot: &ServerSlot) -> Value {
 
 fn trouble(trouble: &Trouble) -> Value {
     let (kind, detail) = match trouble {
-        Trouble::DiskFull(detail) => ("disk-full", detail),
-        Trouble::Fenced(detail) => ("fenced", detail),
-        Trouble::Backup(detail) => ("backup", detail),
+        Trouble::DiskFull(detail) => ("disk-full", detail.clone()),
+        Trouble::Fenced(detail) => ("fenced", detail.clone()),
+        Trouble::Backup(detail) => ("backup", detail.clone()),
+        Trouble::Stalled(stall) => ("stalled", stall.to_string()),
     };
     json!({ "kind": kind, "detail": detail })
 }

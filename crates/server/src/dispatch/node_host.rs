@@ -1,10 +1,10 @@
 //! The server as its node sees it.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aryavarth_cluster::{Host, Later, NodeError, Policy, SearchState};
-use aryavarth_replication::Messages;
+use aryavarth_replication::{Messages, Timing, Watchdog};
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
@@ -46,6 +46,13 @@ impl Host for ServerHost {
 
     fn search_state(&self) -> SearchState {
         self.0.upgrade().map(|server| status::of_node(&server)).unwrap_or_default()
+    }
+
+    fn watchdog(&self) -> Arc<Watchdog> {
+        match self.0.upgrade() {
+            Some(server) => Arc::clone(&server.watchdog),
+            None => Arc::new(Watchdog::for_node(Timing::default())),
+        }
     }
 
     fn policy(&self) -> Policy {

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Builder, JoinHandle};
 
 use parking_lot::{Condvar, Mutex};
@@ -114,6 +115,8 @@ pub(super) struct Pool<T>(Arc<Shared<T>>);
 struct Shared<T> {
     state: Mutex<State<T>>,
     changed: Condvar,
+    /// Number of pieces of work that threads have started.
+    started: AtomicU64,
 }
 
 struct State<T> {
@@ -126,7 +129,11 @@ struct State<T> {
 impl<T: Send + 'static> Pool<T> {
     pub fn new(kind: &'static PoolKind) -> Pool<T> {
         let state = State { schedule: Schedule::new(kind), threads: None, is_closed: false };
-        Pool(Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new() }))
+        Pool(Arc::new(Shared {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            started: AtomicU64::new(0),
+        }))
     }
 
     /// Lets [`send`](Pool::send) start threads.
@@ -197,6 +204,21 @@ impl<T: Send + 'static> Pool<T> {
         Ok(())
     }
 
+    /// Returns a function that samples the number of started pieces of work for the watchdog, or gives
+    /// `None` if no work is ready to start.
+    ///
+    /// It also wakes another thread for such work, in case the one that was woken first is stuck.
+    pub fn sampler(&self) -> impl FnMut() -> Option<u64> + Send + use<T> {
+        let shared = Arc::clone(&self.0);
+        move || {
+            if shared.state.try_lock().is_some_and(|state| state.schedule.ready.is_empty()) {
+                return None;
+            }
+            shared.changed.notify_one();
+            Some(shared.started.load(Ordering::Relaxed))
+        }
+    }
+
     /// Whether some work waits for the end of other work.
     pub fn has_waiting(&self) -> bool {
         self.0.state.lock().schedule.shares.values().any(|share| !share.waiting.is_empty())
@@ -241,6 +263,7 @@ impl<T> Shared<T> {
         loop {
             self.changed.wait_while(&mut state, |it| it.schedule.ready.is_empty() && !it.is_closed);
             let Some((owner, work)) = state.schedule.ready.pop_front() else { return };
+            self.started.fetch_add(1, Ordering::Relaxed);
             parking_lot::MutexGuard::unlocked(&mut state, || perform(work));
             state.schedule.finish(&owner);
         }

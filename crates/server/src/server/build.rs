@@ -17,6 +17,7 @@ use aryavarth_data::databases::Databases;
 use aryavarth_data::memory::ClientMemory;
 use aryavarth_indexer::Indexer;
 use aryavarth_os::process;
+use aryavarth_replication::Watchdog;
 use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
 use aryavarth_topology::Mode;
 use aryavarth_write_path::metrics::LogMetrics;
@@ -103,6 +104,10 @@ pub(crate) fn build(
         replica: Arc::clone(&replica),
         cluster: cluster.clone(),
     };
+    let watchdog = match &cluster {
+        Some(cluster) => Watchdog::for_node(cluster.timing),
+        None => Watchdog::for_standalone_server(),
+    };
     let server = Arc::new(Server {
         data: Arc::new(Data::new(data, host)),
         log: LogState { durability, sync_queue, committer: OnceLock::new(), metrics: log_metrics },
@@ -132,6 +137,7 @@ pub(crate) fn build(
         consumers: Consumers::default(),
         checkpoints: Checkpoints::new(),
         workers,
+        watchdog: Arc::new(watchdog),
         shutdown_reason: OnceLock::new(),
     });
     server.configure_feed(&server.config.current());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aryavarth_connections::net::handle::{Waker, WorkerHandle};
 use aryavarth_connections::net::socket::Socket;
+use aryavarth_replication::Activity;
 use aryavarth_replication::simulation::Host;
 use mio::Poll;
 use tokio::sync::Notify;
@@ -35,6 +36,7 @@ impl Worker {
             if host.random().is_multiple_of(LATE) {
                 tokio::time::sleep(Duration::from_millis(host.random() % LATER)).await;
             }
+            host.wait_while_frozen(Activity::Worker).await;
             self.inbox.extend(self.connections.handle.take());
             self.handle_messages();
             self.look_for_requests();

@@ -126,7 +126,7 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
     drop(disks);
 }
 
-/// What holds up each sync of a process.
+/// Delays system calls of a process until it is dropped.
 pub struct Slowness {
     strace: Child,
     log: NamedTempFile,
@@ -135,12 +135,22 @@ pub struct Slowness {
 impl Slowness {
     /// Delays each sync of a process by `micros`. Needs root and `strace`.
     pub fn of(process: &str, micros: u32) -> Slowness {
+        let inject = format!("inject=fdatasync,fsync,msync:delay_exit={micros}");
+        Slowness::attach(&["-f", "-e", "trace=fdatasync,fsync,msync", "-e", &inject, "-p", process])
+    }
+
+    /// Freezes these threads at their next system call, while the rest of their process keeps running.
+    pub fn of_threads(threads: &[String]) -> Slowness {
+        let inject = format!("inject=all:delay_enter={}", u32::MAX);
+        Slowness::attach(&["-e", &inject, "-p", &threads.join(",")])
+    }
+
+    fn attach(arguments: &[&str]) -> Slowness {
         let log = NamedTempFile::new().unwrap();
         let strace = Command::new("strace")
-            .args(["-f", "-qq", "-e", "trace=fdatasync,fsync,msync", "-o"])
+            .args(["-qq", "-o"])
             .arg(log.path())
-            .args(["-e", &format!("inject=fdatasync,fsync,msync:delay_exit={micros}")])
-            .args(["-p", process])
+            .args(arguments)
             .stdin(Stdio::null())
             .spawn();
         let mut strace = strace.expect("`strace` is installed");

@@ -58,6 +58,7 @@ mod search_leaders;
 mod sentinel;
 #[path = "../support/small_disk.rs"]
 mod small_disk;
+mod stalls;
 mod thirty_nodes;
 mod transactions;
 mod unreliable_connections;

@@ -406,6 +406,13 @@ impl Machine {
         }
     }
 
+    /// Makes one activity of its process hang. `None` lets it continue.
+    pub fn freeze(&self, activity: Option<aryavarth_replication::Activity>) {
+        if let Some(process) = self.process() {
+            process.running.host.freeze(activity);
+        }
+    }
+
     /// Suspends it.
     pub fn pause(&self) {
         if let Some(process) = self.process() {

@@ -6,7 +6,7 @@ use aryavarth::disk::sim::{CallKind, FailedSync, Fault};
 use aryavarth::{KvStore, UnixMillis};
 use aryavarth_replication::entry_log::EntryIndex;
 use aryavarth_replication::simulation::Pace;
-use aryavarth_replication::{MemberRole, NodeId};
+use aryavarth_replication::{Activity, MemberRole, NodeId};
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -28,6 +28,7 @@ enum FaultKind {
     Crash,
     PowerCut,
     Pause,
+    Stall,
     Partition,
     NetworkQuality,
     NarrowLinks,
@@ -46,10 +47,11 @@ enum FaultKind {
 }
 
 /// Each fault with its relative frequency.
-const FAULTS: [(FaultKind, u64); 18] = [
+const FAULTS: [(FaultKind, u64); 19] = [
     (FaultKind::Crash, 14),
     (FaultKind::PowerCut, 3),
     (FaultKind::Pause, 14),
+    (FaultKind::Stall, 4),
     (FaultKind::Partition, 16),
     (FaultKind::NetworkQuality, 6),
     (FaultKind::NarrowLinks, 4),
@@ -114,6 +116,7 @@ impl Nemesis {
             FaultKind::Crash => crash_some(cluster, supervisor).await,
             FaultKind::PowerCut => cut_power(cluster, supervisor).await,
             FaultKind::Pause => pause_some(cluster, supervisor),
+            FaultKind::Stall => stall_some(cluster, supervisor),
             FaultKind::Partition => partition(cluster, supervisor),
             FaultKind::NetworkQuality => change_network(cluster),
             FaultKind::NarrowLinks => narrow_some(cluster, supervisor),
@@ -176,6 +179,15 @@ fn pause_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     cluster.machines[&victim].pause();
     let span = cluster.random.millis(50..=1_500);
     supervisor.recover_in(span, Recovery::Resume(victim));
+}
+
+/// Freezes the disk or one thread of a node, usually for long enough that its watchdog notices.
+fn stall_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
+    let Some(victim) = victim(cluster) else { return };
+    let activity = *cluster.random.pick(&[Activity::Disk, Activity::SyncThread, Activity::Worker]);
+    cluster.machines[&victim].freeze(Some(activity));
+    let span = cluster.random.millis(2_000..=6_000);
+    supervisor.recover_in(span, Recovery::Thaw(victim));
 }
 
 fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {

@@ -17,6 +17,8 @@ pub enum Recovery {
     /// The machine crashes, and starts again.
     Restart(MachineId),
     Resume(MachineId),
+    /// The frozen thread or disk continues.
+    Thaw(MachineId),
     HealNetwork,
     RestoreDiskSpeed(MachineId),
     FreeDisk(MachineId),
@@ -32,6 +34,11 @@ impl Recovery {
             Recovery::Restart(node) => {
                 crash_randomly(cluster, node).await;
                 supervisor.start(cluster, node).await;
+            }
+            Recovery::Thaw(node) => {
+                if let Some(machine) = cluster.machines.get(&node) {
+                    machine.freeze(None);
+                }
             }
             Recovery::Resume(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {

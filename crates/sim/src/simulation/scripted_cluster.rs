@@ -14,7 +14,7 @@ use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth_cluster::{AdminRequest, Recovery, Start, recover};
-use aryavarth_replication::Timing;
+use aryavarth_replication::{Activity, Timing};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_settings::{OnCorruption, Routing, Switch};
 use aryavarth_topology::{ClusterVersion, Mode, ReplicationFactor, Sharding};
@@ -257,6 +257,11 @@ impl ScriptedCluster {
             meanwhile(self);
         }
         self.crash(machine, CrashPlan::KillProcess);
+    }
+
+    /// Makes the disk or one thread of a node hang. `None` lets it continue.
+    pub fn freeze(&self, machine: MachineId, activity: Option<Activity>) {
+        self.machines[&machine].freeze(activity);
     }
 
     /// Suspends a node.

@@ -2,6 +2,7 @@
 //! writes commit within a bound, every request gets an answer, and the status is true.
 
 mod slow_followers;
+mod stalls;
 
 use std::time::Duration;
 

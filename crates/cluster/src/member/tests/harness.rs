@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options, WriteBatch};
-use aryavarth_replication::{Basis, Messages, Secret, Timing, simulation};
+use aryavarth_replication::{Basis, Messages, Secret, Timing, Watchdog, simulation};
 use aryavarth_settings::OnCorruption;
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
@@ -62,6 +62,10 @@ impl Host for FakeHost {
 
     fn search_state(&self) -> crate::SearchState {
         crate::SearchState::Ready
+    }
+
+    fn watchdog(&self) -> Arc<Watchdog> {
+        Arc::new(Watchdog::for_node(Timing::default()))
     }
 
     fn restricts_clients(&self) -> bool {

@@ -108,6 +108,9 @@ impl Watch {
         }
         match (&self.trouble, &trouble) {
             (_, Some(Trouble::Fenced(why))) => found.add(BAD, format!("{name}: {why}")),
+            (_, Some(Trouble::Stalled(stall))) => {
+                found.add(BAD, format!("{name}: stalled, {}", stall.activity.symptom()));
+            }
             (_, Some(Trouble::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
             (Some(Trouble::Backup(_)), _) => found.add(GOOD, format!("{name}: backup works again")),
             (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),

@@ -28,7 +28,7 @@ function condition(status) {
   const state = status.cluster?.summary?.state;
   if (status.phase !== "serving") return badge(status.phase, "warn");
   if (status.trouble?.kind === "backup" && state !== "down") return badge("not backed up", "warn");
-  if (status.trouble && status.trouble.kind !== "backup") return badge(status.trouble.kind === "disk-full" ? "disk full" : "read-only", "bad");
+  if (status.trouble && status.trouble.kind !== "backup") return badge({ "disk-full": "disk full", stalled: "stalled" }[status.trouble.kind] ?? "read-only", "bad");
   if (status.cluster && state !== "ok") return state === "at-risk" ? badge("at risk", "warn") : badge("down", "bad");
   return badge("healthy", "good");
 }

@@ -63,6 +63,10 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     );
     page.line("acl_access_denied_auth", counts.denied_logins);
     page.line("aryavarth_contained_panics", aryavarth_containment::count());
+    page.line("aryavarth_log_dropped_lines", aryavarth_os::logging::dropped_lines());
+    let stall = server.watchdog.stall();
+    page.line("aryavarth_stalled", stall.map_or("no", |stall| stall.activity.label()));
+    page.line("aryavarth_stalls", server.watchdog.stall_count());
     page.line("aryavarth_unknown_commands", stats.unknown());
     let requests = stats.data_requests();
     let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);

@@ -1,0 +1,140 @@
+//! Connects the threads and the disk of a server to its [`Watchdog`], and the watchdog to systemd.
+//!
+//! Workers and the threads of Raft register their own counters. This module adds the counters that need
+//! to be sampled from outside, and runs two threads:
+//!
+//! - `aryavarth-watch` checks the watchdog, and sends systemd a keep-alive unless the server is stalled. It
+//!   takes no lock of the server and never touches the disk, so it keeps running during any stall.
+//! - `aryavarth-probe` writes and syncs one block each second. An idle server syncs nothing else, so
+//!   without this, a hung disk would only be noticed by the next client that writes.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use aryavarth::Durability;
+use aryavarth_os::service_manager::KeepAlive;
+use aryavarth_replication::{Activity, Watchdog};
+
+use crate::server::Server;
+
+/// The interval between two checks of the watchdog.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause between two tests of the disk.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The size of a test write: a whole page, so that the kernel need not read it first.
+const PROBE_BYTES: usize = 4096;
+
+/// A periodic thread that ends when this is dropped. It is never joined, as it may hang in a sync.
+pub(crate) struct Periodic {
+    _stop: mpsc::Sender<()>,
+}
+
+impl Periodic {
+    /// Starts a thread. `run` gets a function that sleeps for `interval`, and returns whether to continue.
+    fn start(
+        name: &str,
+        interval: Duration,
+        run: impl FnOnce(&dyn Fn() -> bool) + Send + 'static,
+    ) -> io::Result<Periodic> {
+        let (stop, stopped) = mpsc::channel();
+        let sleep = move || stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout);
+        thread::Builder::new().name(name.to_owned()).spawn(move || run(&sleep))?;
+        Ok(Periodic { _stop: stop })
+    }
+}
+
+/// Registers the remaining counters of a server whose threads have started, and starts checking them.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Server) -> io::Result<Periodic> {
+    let watchdog = Arc::clone(&server.watchdog);
+    server.jobs.register_with(&watchdog);
+    let data = Arc::downgrade(&server.data);
+    watchdog.watch(Activity::Eviction, move || data.upgrade()?.awaited_eviction_steps());
+    match &server.cluster {
+        Some(cluster) => watch_runtime(&watchdog, &cluster.runtime),
+        None => server.log.sync_queue.register_with(&watchdog),
+    }
+    let keep_alive = KeepAlive::requested();
+    let interval = keep_alive.as_ref().map_or(CHECK_INTERVAL, KeepAlive::interval);
+    Periodic::start("aryavarth-watch", interval.min(CHECK_INTERVAL), move |sleep| {
+        let mut keep_alive = keep_alive;
+        while sleep() {
+            watchdog.check();
+            if let Some(keep_alive) = keep_alive.as_mut().filter(|_| watchdog.stall().is_none()) {
+                keep_alive.send_if_due();
+            }
+        }
+    })
+}
+
+/// Watches each thread of the node's runtime. If one of several is stuck within a task, the others keep
+/// sending heartbeats, although that task may be the one that writes the log of a shard.
+fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
+    for thread in 0..runtime.metrics().num_workers() {
+        let metrics = runtime.metrics();
+        watchdog.watch(Activity::Replication, move || {
+            // The count is odd while the thread sleeps. A thread that never gets to sleep still publishes
+            // its busy time after every few dozen tasks.
+            let count = metrics.worker_park_unpark_count(thread);
+            let busy = metrics.worker_total_busy_duration(thread).as_nanos() as u64;
+            count.is_multiple_of(2).then_some(count.wrapping_add(busy))
+        });
+    }
+}
+
+/// Starts testing the disk of a server whose store is on the real file system.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start_disk_probe(server: &Server) -> io::Result<Periodic> {
+    let progress = server.watchdog.track(Activity::Disk);
+    let directory = server.data.directory().to_owned();
+    // A node always syncs, whatever its setting says.
+    let policy = server.cluster.is_none().then(|| Arc::clone(&server.log.durability));
+    Periodic::start("aryavarth-probe", PROBE_INTERVAL, move |sleep| {
+        let mut file = None;
+        while sleep() {
+            if policy.as_ref().is_some_and(|policy| policy.get() == Durability::Os) {
+                continue;
+            }
+            let _running = progress.begin();
+            if let Err(error) = probe(&mut file, &directory) {
+                tracing::error!(%error, directory = %directory.display(), "disk failed a test write");
+                // A failed test proves nothing, so the operation lasts until a test succeeds.
+                while sleep() && probe(&mut file, &directory).is_err() {}
+            }
+        }
+    })
+}
+
+/// Overwrites one block of `file` and syncs it. The file is created if necessary, and has no name, so it
+/// never appears in a copy of the directory and is never left behind.
+///
+/// # Errors
+/// If the disk has failed. A lack of space or of file descriptors is no error here, because it is reported
+/// elsewhere, and the server can still serve reads and deletes.
+fn probe(file: &mut Option<File>, directory: &Path) -> io::Result<()> {
+    let file = match file {
+        Some(file) => file,
+        None => match tempfile::tempfile_in(directory) {
+            Ok(created) => file.insert(created),
+            Err(_) => return Ok(()),
+        },
+    };
+    // Some file systems skip the write of a block whose content is unchanged.
+    let block = [fastrand::u8(1..); PROBE_BYTES];
+    match file.write_all_at(&block, 0).and_then(|()| file.sync_data()) {
+        Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            Ok(())
+        }
+        result => result,
+    }
+}
