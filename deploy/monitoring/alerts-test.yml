@@ -36,6 +36,38 @@ tests:
             exp_annotations:
               summary: "a refuses all writes"
               description: "Its /healthz has the reason. Repair the disk, and restart the server."
+  - name: Stalled
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_stalled{job="aryavarth",instance="a",cause="disk"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_stalled{job="aryavarth",instance="a",cause="worker"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthStalled, eval_time: 9m}
+      - alertname: AryavarthStalled
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", cause: "disk", severity: "critical"}
+            exp_annotations:
+              summary: "a completes no work (disk)"
+              description: "If the cause is the disk, check the disk or volume. Otherwise kill the server and start it again."
+  - name: LogLinesDropped
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_log_dropped_lines_total{job="aryavarth",instance="a"}'
+        values: '0x9 5x60'
+      - series: 'aryavarth_log_dropped_lines_total{job="aryavarth",instance="b"}'
+        values: '3x70'
+    alert_rule_test:
+      - {alertname: AryavarthLogLinesDropped, eval_time: 9m}
+      - alertname: AryavarthLogLinesDropped
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a drops lines of its log"
+              description: "Check the program that reads its output, or the disk of its logfile. Clients are not affected."
   - name: NotReady
     interval: 1m
     input_series:

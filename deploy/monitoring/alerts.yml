@@ -16,6 +16,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses all writes"
           description: "Its /healthz has the reason. Repair the disk, and restart the server."
+      - alert: AryavarthStalled
+        expr: aryavarth_stalled == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} completes no work ({{ $labels.cause }})"
+          description: "If the cause is the disk, check the disk or volume. Otherwise kill the server and start it again."
+      - alert: AryavarthLogLinesDropped
+        expr: increase(aryavarth_log_dropped_lines_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops lines of its log"
+          description: "Check the program that reads its output, or the disk of its logfile. Clients are not affected."
       - alert: AryavarthNotReady
         expr: aryavarth_ready == 0
         for: 5m
