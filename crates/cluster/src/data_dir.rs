@@ -1,6 +1,7 @@
 //! The directory of a node. The store has its own part of it; the small files beside the store are
 //! read and replaced here.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,6 +51,17 @@ impl DataDir {
             Error::DiskFull { .. } => error.into(),
             _ => unusable(path, &error),
         })
+    }
+
+    /// Removes a file durably. A file that does not exist is no error.
+    pub(crate) fn remove(&self, file: &str) -> Result<(), NodeError> {
+        let path = self.directory.join(file);
+        let removed = match self.disk.remove(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            removed => removed,
+        };
+        let synced = removed.and_then(|()| self.disk.sync_directory(&self.directory));
+        synced.map_err(|error| unusable(path, &error))
     }
 
     /// A random number above 0.

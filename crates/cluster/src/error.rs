@@ -24,7 +24,8 @@ pub enum NodeError {
     #[error(
         "the disk of node {node} was rolled back: its log ends at {end}, but other nodes know that it was synced \
          up to {synced}. Writes that the node acknowledged are missing. With `on-damage = \"replace\"` its next \
-         start makes it a new node, which the others fill; or move the directory away and let it join again"
+         start makes it a new node, which the others fill; or move the directory away and let it join again. If \
+         all nodes were restored from snapshots, stop them and run `aryavarth cluster fork` on their directories"
     )]
     RolledBack {
         node: NodeId,
@@ -33,6 +34,13 @@ pub enum NodeError {
         /// The last sequence that was synced earlier.
         synced: u64,
     },
+    /// Another process is running as the same node, so one of the two directories is a copy.
+    #[error(
+        "node {node} runs at {running_at} already, in another process: {directory} was copied from it. To make a \
+         separate cluster of copies, run `aryavarth cluster fork {directory}`, naming all copies in one command. To \
+         add a node, let it join with an empty directory"
+    )]
+    Copied { node: NodeId, running_at: String, directory: PathBuf },
     /// The leader of a shard lacks entries that are committed on this node.
     #[error(
         "node {node} has writes that its cluster has lost: entry {index} of {} is committed here, and \
@@ -140,6 +148,7 @@ impl NodeError {
             NodeError::Refused(_)
                 | NodeError::LostStore { .. }
                 | NodeError::RolledBack { .. }
+                | NodeError::Copied { .. }
                 | NodeError::Contradicted { .. }
                 | NodeError::OfCluster { .. }
                 | NodeError::NotNow { .. }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::{Basis, EntryIndex, Error, Group, Node, Roster};
 use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
-use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Quantity, Topology};
+use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, NodeSet, Quantity, Topology};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -245,6 +245,7 @@ impl MetaGroup {
 /// Accepts the nodes of a topology, and records where they are.
 pub(crate) fn fill(roster: &Roster, topology: &Topology) {
     roster.exclude(exclusion::of(topology));
+    roster.set_voters(meta_voters(topology));
     for node in topology.nodes() {
         roster.expect(node.id, node.incarnation);
         roster.set_address(node.id, node.peer.to_string());
@@ -254,12 +255,18 @@ pub(crate) fn fill(roster: &Roster, topology: &Topology) {
 /// As `fill`, for nodes that are new or have moved.
 fn refill(roster: &Roster, old: &Topology, new: &Topology) {
     roster.exclude(exclusion::of(new));
+    roster.set_voters(meta_voters(new));
     for node in new.nodes() {
         roster.expect(node.id, node.incarnation);
         if old.node(node.id).is_none_or(|old| old.peer != node.peer) {
             roster.set_address(node.id, node.peer.to_string());
         }
     }
+}
+
+/// Returns the voters of the meta group.
+pub(crate) fn meta_voters(topology: &Topology) -> NodeSet {
+    topology.replicas(META_GROUP).map(|group| group.voters.clone()).unwrap_or_default()
 }
 
 /// The topology in the store.

@@ -10,12 +10,12 @@
 //! What it does as a member begins in `member/mod.rs`.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_replication::{Timeout, send_join_request};
 use aryavarth_topology::shared::ProfileGroup;
 use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding, Topology};
 use parking_lot::Mutex;
@@ -26,13 +26,12 @@ use crate::Start;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, Phase};
-use crate::files::saved_topology;
 use crate::host::Host;
 use crate::local_shards::LocalShards;
 use crate::member::Member;
 use crate::membership::joining::{self, Asked, Contacts};
 use crate::membership::waiting::{EndOfWait, InitRequest, Waiter};
-use crate::messages::{AdminRequest, PeerRequest, WaitingNode, encode};
+use crate::messages::{AdminRequest, WaitingNode};
 use crate::options::ClusterOptions;
 use crate::recovery::Recovery;
 use crate::status::ClusterStatus;
@@ -41,8 +40,6 @@ use crate::view::Views;
 
 /// Most threads for replication and other work between nodes.
 const MAX_THREADS: usize = 2;
-/// Timeout when asking another process which node it is.
-const GREETING: Timeout = Timeout::from_secs(3);
 
 /// A node, which may not belong to a cluster yet.
 pub struct ClusterNode {
@@ -170,17 +167,13 @@ impl ClusterNode {
             (Some(IdentityFile { phase: Phase::Replacing { .. }, .. }), _) => {
                 Err(NodeError::awaits_replacement(data_dir.directory()))
             }
-            (
-                Some(identity_file @ IdentityFile { phase: Phase::Member { node, .. }, .. }),
-                start,
-            ) => {
+            (Some(identity_file @ IdentityFile { phase: Phase::Member { .. }, .. }), start) => {
                 if matches!(start, Start::Found { .. }) {
                     tracing::warn!(
                         "--init ignored: the directory belongs to a node. Remove the flag, or this node founds a \
                          second cluster if its disk is ever lost"
                     );
                 }
-                self.check_alone(&identity_file, node).await?;
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
                 self.become_member(member, start.contacts());
                 Ok(())
@@ -211,38 +204,6 @@ impl ClusterNode {
         identity_file.write(&self.context.options.data_dir)?;
         self.become_member(member, contacts);
         Ok(())
-    }
-
-    /// Refuses to start if the same node runs at the address where the cluster expects it.
-    async fn check_alone(
-        &self,
-        identity_file: &IdentityFile,
-        node: NodeId,
-    ) -> Result<(), NodeError> {
-        let options = &self.context.options;
-        let noted = saved_topology::read(&options.data_dir);
-        let noted =
-            noted.and_then(|topology| topology.node(node).map(|node| node.peer.to_string()));
-        let Some(noted) = noted.filter(|noted| *noted != options.peer.to_string()) else {
-            return Ok(());
-        };
-        let question = encode(&PeerRequest::Overview);
-        match send_join_request(
-            joining::join_request(options, identity_file.incarnation, GREETING),
-            &noted,
-            question,
-        )
-        .await
-        {
-            Ok((there, _))
-                if (there.node, there.incarnation) == (node, identity_file.incarnation) =>
-            {
-                Err(NodeError::Refused(format!(
-                    "node {node} runs at {noted} already: a directory must not be copied"
-                )))
-            }
-            _ => Ok(()),
-        }
     }
 
     fn become_member(&self, member: Arc<Member>, contacts: &[String]) {
@@ -440,6 +401,15 @@ impl ClusterNode {
     /// As [`request`](ClusterNode::request), without blocking.
     pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
         self.member_or_advice()?.send_admin_request(request).await
+    }
+
+    /// Confirms that `node` has moved to the peer address `peer`, so that the members accept a
+    /// process that claims to be the node from there. Blocks.
+    ///
+    /// # Errors
+    /// [`NodeError::Refused`] if the node is still running at another address.
+    pub fn set_address(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
+        self.handle().block_on(self.member_or_advice()?.set_address(node, peer))
     }
 
     /// The state of the cluster, from the leader of the meta group; if there is none, as this node

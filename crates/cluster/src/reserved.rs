@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use aryavarth::KvStore;
-use aryavarth_replication::{Owner, Sections, split};
+use aryavarth_replication::{EngineStore, Owner, Sections, split};
 use aryavarth_topology::reserved::{changes_head, shard_of_changes};
 use aryavarth_topology::{CHANGES, META_GROUP, ShardCount, ShardId, Slot, Topology};
 
@@ -64,6 +64,12 @@ fn group_of_reserved(key: &[u8]) -> ShardId {
 /// As [`group_of`], for the store of a node.
 pub fn owner(slots: Arc<Slots>) -> Owner {
     Arc::new(move |key| group_of(&slots, key))
+}
+
+/// Returns the view that the Raft groups have of a store, in which each key belongs to one group.
+pub(crate) fn store_of_groups(store: KvStore, slots: &Arc<Slots>) -> EngineStore {
+    EngineStore::new(store, owner(Arc::clone(slots)))
+        .with_sections(section_of, sections(Arc::clone(slots)))
 }
 
 /// The section of a key in the store: its slot, or one for the reserved keys of each group. A change

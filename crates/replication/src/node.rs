@@ -133,7 +133,8 @@ impl Node {
             let host = Host::current().expect("a simulated node is started on its machine");
             let identity_headers = identity_headers(&config)?;
             let (me, timing) = (config.identity.node, config.timing);
-            let sim_endpoint = SimEndpoint { network: network.clone(), node: me };
+            let sim_endpoint =
+                SimEndpoint { network: network.clone(), caller: Arc::clone(&identity_headers) };
             let peers = Peers::simulated(Arc::clone(&identity_headers), timing, sim_endpoint);
             let syncer = syncer(&store, &config.watchdog).map_err(|error| Error::Listen {
                 address: config.listen.to_string(),
@@ -141,7 +142,7 @@ impl Node {
             })?;
             let context = NodeContext::new(&config, store, syncer, peers, peer_handler);
             let node = Node::new(identity_headers, context, config.listen);
-            network.open(me, config.listen.to_string(), host, node.listener());
+            network.open(config.listen.to_string(), host, node.listener());
             node.open_all()?;
             Ok(node)
         })
@@ -424,6 +425,7 @@ fn identity_headers(config: &NodeConfig) -> Result<Arc<IdentityHeaders>> {
     config.timing.check()?;
     Ok(Arc::new(IdentityHeaders {
         identity: config.identity,
+        address: Some(config.listen.to_string()),
         roster: config.roster.clone(),
         protocol: PROTOCOL,
     }))

@@ -16,6 +16,7 @@
 //! - The incarnation is on disk before any other node learns of it.
 //! - If the file says that the store has replicas and the store has none, the store was lost.
 
+use aryavarth_replication::Identity;
 use aryavarth_topology::{ClusterId, Incarnation, NodeId, ReplicationFactor, ShardCount, Sharding};
 use serde::{Deserialize, Serialize};
 
@@ -143,6 +144,20 @@ impl IdentityFile {
                 detail: error.to_string(),
             })?;
         data_dir.replace(FILE, [HEAD, &text].concat().as_bytes())
+    }
+
+    /// Returns the identity under which the cluster knows this directory, or `None` before the
+    /// directory has become a member. During a replacement, that is the identity of the old node.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        match self.phase {
+            Phase::Joining | Phase::Founding { .. } => None,
+            Phase::Member { cluster, node, .. } => {
+                Some(Identity { cluster, node, incarnation: self.incarnation })
+            }
+            Phase::Replacing { cluster, former, incarnation, .. } => {
+                Some(Identity { cluster, node: former, incarnation })
+            }
+        }
     }
 
     /// A new identity with a random incarnation.

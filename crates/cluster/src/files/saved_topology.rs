@@ -5,6 +5,7 @@
 use aryavarth_topology::Topology;
 
 use crate::data_dir::DataDir;
+use crate::error::NodeError;
 
 const FILE: &str = "cluster.topology";
 
@@ -18,7 +19,12 @@ pub(crate) fn read(data_dir: &DataDir) -> Option<Topology> {
 
 /// Writes the topology. A failed write is repeated with the next topology.
 pub(crate) fn write(data_dir: &DataDir, topology: &Topology) {
-    if let Err(error) = data_dir.replace(FILE, &topology.encode()) {
+    if let Err(error) = try_write(data_dir, topology) {
         tracing::warn!(%error, "{FILE} cannot be written");
     }
+}
+
+/// Writes the topology, for a caller that cannot continue without the file.
+pub(crate) fn try_write(data_dir: &DataDir, topology: &Topology) -> Result<(), NodeError> {
+    data_dir.replace(FILE, &topology.encode())
 }

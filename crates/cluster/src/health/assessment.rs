@@ -49,6 +49,8 @@ pub(crate) struct Evidence<'n> {
     pub led: BTreeMap<ShardId, (NodeId, &'n LeaderReport)>,
     /// Nodes whose new copy of a shard made no progress.
     pub stalled: BTreeMap<NodeId, ShardId>,
+    /// The peer addresses of processes that claim to be a node, and are not accepted.
+    pub claimants: BTreeMap<NodeId, String>,
 }
 
 /// Why a follower could not replace another copy now, by the report of its leader, and by how long.
@@ -169,6 +171,7 @@ impl Evidence<'_> {
         };
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
+        problems.extend(self.unconfirmed_claims());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         // The data and the member list of a replicated server move together.
         let moves = self.mode().choose(moves, moves.min(1));
@@ -410,6 +413,23 @@ impl Evidence<'_> {
             action: Some(undrain_advice(*node)),
         };
         draining.intersection(&kept).map(problem).collect()
+    }
+
+    /// Reports the processes that claim to be a node from another address. They are kept out of the
+    /// cluster, so they do not put it at risk.
+    fn unconfirmed_claims(&self) -> impl Iterator<Item = Problem> {
+        self.claimants.iter().map(|(node, peer)| {
+            let fork = "stop it and make a separate cluster of it with `aryavarth cluster fork`";
+            let action = match self.is_reachable(*node) {
+                true => format!("the node is running, so that process uses a copy of its directory: {fork}"),
+                false => format!(
+                    "if the node has moved, run `aryavarth cluster set-address {node} {peer}`; if the process \
+                     uses a copy of its directory, {fork}"
+                ),
+            };
+            let what = format!("a process at {peer} claims to be node {node}, and is not accepted");
+            Problem { what, action: Some(action) }
+        })
     }
 
     /// How to get another active node.

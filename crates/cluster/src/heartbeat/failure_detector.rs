@@ -166,6 +166,7 @@ impl Known {
             leaderless: leaderless.map(|(shard, at)| (*shard, now.duration_since(*at))).collect(),
             led: leaders(relay::heartbeats(self), answers),
             stalled: self.stalled_copies.nodes(),
+            claimants: self.claimants.recent(now),
         }
     }
 }

@@ -15,7 +15,7 @@
 //! | `survey.rs` | the part of a heartbeat that needs a visit of all groups |
 //! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
 //! | `failure_detector.rs` | which nodes answer, which shards have a leader |
-//! | `moved_nodes.rs` | finds the other nodes again if all have moved |
+//! | `moved_nodes.rs` | reconnects this node with the others after addresses have changed |
 //! | `service.rs` | the parts of a member that fill heartbeats, or learn from them |
 
 pub(crate) mod failure_detector;
@@ -29,7 +29,7 @@ use aryavarth_topology::{NodeId, ShardId, Topology, keeps_place};
 
 use crate::knowledge::redundancy::Redundancy;
 use crate::knowledge::{Known, is_removed, votes_in_meta};
-use crate::messages::{Digests, Heartbeat, LeaderReport};
+use crate::messages::{Digests, LeaderReport};
 
 impl Digests {
     fn of(known: &Known) -> Digests {
@@ -49,19 +49,14 @@ fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
 
 /// Why the sender of a heartbeat must end, if the topology no longer has it. While a shard is down,
 /// a removed node with keys goes on, so that a recovery can use them.
-fn removal_notice(
-    known: &Known,
-    myself: NodeId,
-    node: NodeId,
-    heartbeat: &Heartbeat,
-) -> Option<String> {
+fn removal_notice(known: &Known, myself: NodeId, node: NodeId, has_keys: bool) -> Option<String> {
     let topology = known.topology.as_ref().filter(|it| is_removed(it, node))?;
     // Other nodes answer with the topology, in which the sender finds the voters.
     if !votes_in_meta(known, myself) {
         return None;
     }
-    let advice = match (heartbeat.keys, known.redundancy(topology)) {
-        (0, _) | (_, Redundancy::Complete) => "empty the directory and let it join again",
+    let advice = match (has_keys, known.redundancy(topology)) {
+        (false, _) | (_, Redundancy::Complete) => "empty the directory and let it join again",
         (_, Redundancy::Reduced) => {
             "keep its directory while copies are missing, as a recovery can use it. It may join again \
              with a new directory"
@@ -82,8 +77,7 @@ mod tests {
     use crate::knowledge::redundancy::tests::{REMOVED, known, report};
 
     fn notice(caught_up: &[u64], keys: u64) -> Option<String> {
-        let heartbeat = Heartbeat { keys, ..Heartbeat::default() };
-        removal_notice(&known(&report(caught_up)), NodeId(1), REMOVED, &heartbeat)
+        removal_notice(&known(&report(caught_up)), NodeId(1), REMOVED, keys > 0)
     }
 
     #[test]
@@ -96,10 +90,10 @@ mod tests {
 
     #[test]
     fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
-        let (known, heartbeat) = (known(&report(&[1, 2, 3])), Heartbeat::default());
+        let known = known(&report(&[1, 2, 3]));
         let (voter, member, newcomer) = (NodeId(1), NodeId(2), NodeId(5));
-        assert_eq!(removal_notice(&known, voter, member, &heartbeat), None);
-        assert_eq!(removal_notice(&known, voter, newcomer, &heartbeat), None);
-        assert_eq!(removal_notice(&known, member, REMOVED, &heartbeat), None);
+        assert_eq!(removal_notice(&known, voter, member, false), None);
+        assert_eq!(removal_notice(&known, voter, newcomer, false), None);
+        assert_eq!(removal_notice(&known, member, REMOVED, false), None);
     }
 }

@@ -11,6 +11,7 @@ use crate::heartbeat::service::HeartbeatService;
 use crate::heartbeat::{failure_detector, leads_a_move, removal_notice};
 use crate::knowledge::last_seen::Recorded;
 use crate::knowledge::{Known, relay, votes_in_meta};
+use crate::messages::addresses::{Claim, Verdict};
 use crate::messages::{Digests, Heartbeat, News};
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -45,7 +46,7 @@ pub(crate) fn receive_heartbeat(
         || known.silent_nodes.contains(&from)
         || leaders.iter().any(|(shard, ..)| known.leaderless.contains_key(shard));
     let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat.led);
-    let mut end = removal_notice(&known, service.knowledge.id(), from, &heartbeat);
+    let mut end = removal_notice(&known, service.knowledge.id(), from, heartbeat.keys > 0);
     let taken = match end {
         None => known.last_seen.take(
             from,
@@ -66,6 +67,7 @@ pub(crate) fn receive_heartbeat(
     match taken {
         Recorded::Newest => {
             if from != service.knowledge.id() {
+                service.addresses.note_contact(from);
                 service.shared_clock.note_heartbeat(from, clock);
                 let mut log_positions = service.rollback.positions();
                 log_positions.note(from, run, synced);
@@ -78,7 +80,8 @@ pub(crate) fn receive_heartbeat(
             if from != service.knowledge.id()
                 && noted.is_some_and(|noted| noted.peer.to_string() != peer)
             {
-                // The node has moved. Connect to the new address before the topology has it.
+                // Only a node of an earlier build gets here without a claim, because its requests do
+                // not state its address. Connect to the new address before the topology has it.
                 service.node.roster().set_address(from, peer);
             }
             if is_urgent || (is_awaited && service.meta.is_led_here()) {
@@ -180,6 +183,25 @@ fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, Strin
     }
 }
 
+/// Decides on the claim of a process that it is a node. A removed node that is not accepted would
+/// wait for ever, so it gets the notice that the answer to its heartbeat would have carried.
+pub(crate) async fn receive_claim(
+    service: &HeartbeatService,
+    claim: Claim,
+) -> Result<Verdict, NodeError> {
+    let verdict = service.addresses.judge(claim).await?;
+    if !matches!(verdict, Verdict::Unconfirmed { .. }) {
+        return Ok(verdict);
+    }
+    let node = NodeId(claim.node);
+    let mut known = service.knowledge.lock();
+    let Some(notice) = removal_notice(&known, service.knowledge.id(), node, true) else {
+        return Ok(verdict);
+    };
+    known.claimants.forget(node);
+    Ok(Verdict::Removed(notice))
+}
+
 /// Everything this node knows of all nodes.
 pub(crate) fn overview(service: &HeartbeatService) -> News {
     let mut news = news(service, 0, None, None);
@@ -191,6 +213,8 @@ pub(crate) fn overview(service: &HeartbeatService) -> News {
     news.heartbeats = heartbeats.into_iter().map(|(node, it)| (node.0, it.clone())).collect();
     let stalled = known.stalled_copies.nodes().into_iter();
     news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
+    let claimants = known.claimants.recent(Instant::now()).into_iter();
+    news.claimants = claimants.map(|(node, peer)| (node.0, peer)).collect();
     let leaderless = known.leaderless.iter();
     news.leaderless_ms = leaderless.map(|(shard, since)| (shard.0, millis(*since))).collect();
     news
@@ -198,6 +222,7 @@ pub(crate) fn overview(service: &HeartbeatService) -> News {
 
 /// Applies the answer to a heartbeat.
 pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: News) {
+    service.addresses.note_contact(from);
     relay::accept(&mut service.knowledge.lock(), &mut news);
     if let Some(why) = news.end {
         return service.context.host.shutdown(NodeError::Refused(why));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_replication::{Timeout, in_place};
+use aryavarth_replication::{Error, Refusal, Timeout, in_place};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock::shared_clock::{Compared, Demand};
+use crate::error::NodeError;
 use crate::heartbeat::moved_nodes::MovedNodeFinder;
 use crate::heartbeat::service::HeartbeatService;
 use crate::heartbeat::survey::{self, Survey};
@@ -53,8 +54,7 @@ impl Figures {
 /// The task that sends heartbeats.
 pub(crate) struct HeartbeatSender {
     service: Arc<HeartbeatService>,
-    /// The peer addresses that the operator gave at the start.
-    contacts: Arc<[String]>,
+    finder: Arc<MovedNodeFinder>,
     /// Nodes that have not answered their last heartbeat yet, or have asked for a pause.
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 }
@@ -66,7 +66,7 @@ impl HeartbeatSender {
     ) -> HeartbeatSender {
         HeartbeatSender {
             service: Arc::clone(service),
-            contacts: Arc::clone(contacts),
+            finder: Arc::new(MovedNodeFinder::new(service, contacts)),
             under_way: Arc::default(),
         }
     }
@@ -79,10 +79,7 @@ impl HeartbeatSender {
                 figures = Figures::of(&self.service.context.store);
             }
             let topology = self.service.knowledge.topology();
-            if self.service.knowledge.misses_voters() {
-                // Once per interval: the answer is quick.
-                spawn(MovedNodeFinder::new(&self.service, &self.contacts).run());
-            }
+            self.finder.search_if_needed();
             compare_clocks(&self.service, topology.as_deref());
             let inputs = (
                 topology.as_ref().map(|it| it.epoch()),
@@ -104,6 +101,7 @@ impl HeartbeatSender {
                 if self.under_way.lock().insert(node) {
                     spawn(send_heartbeat(
                         Arc::clone(&self.service),
+                        Arc::clone(&self.finder),
                         node,
                         heartbeat.clone(),
                         Arc::clone(&survey),
@@ -265,6 +263,7 @@ pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
 
 async fn send_heartbeat(
     service: Arc<HeartbeatService>,
+    finder: Arc<MovedNodeFinder>,
     node: NodeId,
     heartbeat: Heartbeat,
     survey: Arc<Survey>,
@@ -288,6 +287,9 @@ async fn send_heartbeat(
         }
         Ok(PeerResponse::Excluded) => service.recovery.end_this_node().await,
         Ok(_) => {}
+        Err(NodeError::Replication(Error::Refused(Refusal::AnotherAddress))) => {
+            finder.appeal_to(node)
+        }
         Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
     }
     if let Some(left) = pause.checked_sub(asked.elapsed()).filter(|left| !left.is_zero()) {

@@ -15,6 +15,7 @@ use crate::knowledge::Knowledge;
 use crate::leadership::reports::LeaderReports;
 use crate::leadership::time_marks::TimeMarks;
 use crate::lifetime::Lifetime;
+use crate::membership::addresses::AddressGuard;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
@@ -30,6 +31,7 @@ pub(crate) struct HeartbeatService {
     pub(super) lifetime: Arc<Lifetime>,
     pub(super) knowledge: Arc<Knowledge>,
     pub(super) peers: Arc<Peers>,
+    pub(super) addresses: Arc<AddressGuard>,
     pub(super) meta: Arc<MetaGroup>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) shared_clock: Arc<SharedClock>,
@@ -61,6 +63,7 @@ impl HeartbeatService {
             lifetime: Arc::clone(&base.lifetime),
             knowledge: Arc::clone(&base.knowledge),
             peers: Arc::clone(&base.peers),
+            addresses: Arc::clone(&recovery.addresses),
             meta: Arc::clone(&base.meta),
             heartbeats: Arc::clone(&base.heartbeats),
             shared_clock: Arc::clone(&base.shared_clock),

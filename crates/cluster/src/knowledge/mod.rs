@@ -9,6 +9,7 @@
 //! | file | what |
 //! |---|---|
 //! | `last_seen.rs` | the last heartbeat of each node; detects two processes that claim to be one node |
+//! | `claimants.rs` | processes that claim to be a node from another address, and are not accepted |
 //! | `relay.rs` | voters pass on the heartbeats that another voter misses |
 //! | `stalled_copies.rs` | on the leader of the meta group: finds new copies without progress |
 //! | `redundancy.rs` | counts the working copies of shards |
@@ -17,6 +18,7 @@
 //! - The known topology is replaced only by a newer one.
 //! - A known leader is replaced only by one of a later term.
 
+pub(crate) mod claimants;
 pub(crate) mod last_seen;
 pub(crate) mod redundancy;
 pub(crate) mod relay;
@@ -32,6 +34,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::idle_watch::Visit;
+use crate::knowledge::claimants::Claimants;
 use crate::knowledge::last_seen::LastSeen;
 use crate::knowledge::stalled_copies::StalledCopies;
 use crate::messages::Heartbeat;
@@ -67,6 +70,7 @@ pub(crate) struct Known {
     /// reachable.
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
+    pub claimants: Claimants,
     /// Heartbeats that reach only other voters of the meta group.
     pub relayed: Relayed,
     /// When a voter of the meta group last answered.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_replication::{EngineStore, Identity, Node, NodeConfig, PeerHandler, Roster, Timing};
-use aryavarth_topology::{META_GROUP, NodeId, Sharding, Topology};
+use aryavarth_topology::{META_GROUP, NodeId, Topology};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -50,6 +50,7 @@ use crate::leadership::time_marks::TimeMarks;
 use crate::leadership::transfer::{FitnessWatcher, Transfers};
 use crate::member::requests::PeerRequestHandler;
 use crate::membership::accidental_cluster::AccidentalClusterDetector;
+use crate::membership::addresses::AddressGuard;
 use crate::meta_client::MetaClient;
 use crate::meta_group::{MetaGroup, fill, stored_topology};
 use crate::options::ClusterOptions;
@@ -85,6 +86,7 @@ pub struct Member {
     clocks: Arc<TimeMarks>,
     transfers: Arc<Transfers>,
     reports: Arc<LeaderReports>,
+    addresses: Arc<AddressGuard>,
     rollback: Arc<RollbackDetector>,
     finalizer: Arc<Finalizer>,
     follower_reads: Arc<FollowerReads>,
@@ -172,16 +174,9 @@ impl Member {
         let split = Arc::<Notify>::default();
         let repairs = Arc::<Repairs>::default();
         let disk_speed = Arc::<DiskSpeed>::default();
+        let sharding = identity_file.phase.sharding().ok_or(NodeError::NoCluster)?;
         let store = observed_store(&context, &repairs, &disk_speed);
-        let store = match identity_file.phase.sharding() {
-            Some(Sharding::Growing(_)) => {
-                let slots = context.shards.slots();
-                store.with_splits(splitting::listener(slots, &split), splitting::extent(slots))?
-            }
-            _ => store,
-        };
-        // A shard with a replica here exists.
-        context.shards.slots().open(context.store.replicated_shards());
+        let store = splitting::follow_splits(store, context.shards.slots(), sharding, &split)?;
         let handler = Some(Arc::clone(&questions) as Arc<dyn PeerHandler>);
         let node = Arc::new(start_node(&options, config, &store, handler).await?);
         let meta_group = node.group(META_GROUP).ok();
@@ -256,7 +251,8 @@ impl Member {
         let differences = Arc::new(Differences::read(context, knowledge.id()));
         let finalizer = Arc::new(Finalizer::new(context, knowledge, meta, peers));
         let replicas = Arc::new(ReplicaService::new(&base, &clocks, split));
-        let recovery = Arc::new(RecoveryService::new(&base, &clocks, &replicas));
+        let addresses = Arc::new(AddressGuard::new(context, base.identity, node, knowledge));
+        let recovery = Arc::new(RecoveryService::new(&base, &addresses, &clocks, &replicas));
         let heartbeat = HeartbeatService::new(
             &base,
             &clocks,
@@ -276,6 +272,7 @@ impl Member {
             clocks,
             transfers,
             reports,
+            addresses,
             rollback,
             finalizer,
             replicas,
@@ -289,6 +286,7 @@ impl Member {
         let Base { corruption, usages, .. } = &self.base;
         let Member { clocks, transfers, follower_reads, .. } = self;
         let repairs = &corruption.repairs;
+        self.addresses.begin(contacts);
         spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
         spawn(ReplicaMaintainer::new(&self.replicas).run());
         spawn(SplitAdopter::new(&self.replicas).run());
@@ -368,8 +366,7 @@ fn observed_store(
 ) -> EngineStore {
     let (alarm, host) = (Arc::clone(repairs), Arc::clone(&context.host));
     let measured = Arc::clone(disk_speed);
-    EngineStore::new(context.store.clone(), reserved::owner(Arc::clone(context.shards.slots())))
-        .with_sections(reserved::section_of, reserved::sections(Arc::clone(context.shards.slots())))
+    reserved::store_of_groups(context.store.clone(), context.shards.slots())
         .with_alarm(Arc::new(move || alarm.look()))
         .with_observer(Arc::new(move |took, outcome| {
             measured.note(Instant::now(), took);

@@ -1,5 +1,6 @@
 //! What the node and its server ask of a member.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,6 +104,14 @@ impl Member {
 
     pub(crate) async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
         admin_requests::send_admin_request(&self.base.meta_client, request).await
+    }
+
+    pub(crate) async fn set_address(
+        &self,
+        node: NodeId,
+        peer: SocketAddr,
+    ) -> Result<(), NodeError> {
+        self.addresses.confirm_everywhere(&self.base.peers, node, peer).await
     }
 
     pub(crate) async fn recover(&self, code: Option<&str>) -> Result<Recovery, NodeError> {

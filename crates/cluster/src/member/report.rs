@@ -106,6 +106,11 @@ impl<'n> Report<'n> {
                 .iter()
                 .map(|(it, shard)| (NodeId(*it), ShardId(*shard)))
                 .collect(),
+            claimants: news
+                .claimants
+                .iter()
+                .map(|(it, peer)| (NodeId(*it), peer.clone()))
+                .collect(),
             node_reachability,
         };
         Report { myself: member.id(), evidence }

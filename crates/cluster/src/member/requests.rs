@@ -81,6 +81,7 @@ impl PeerHandler for PeerRequestHandler {
                 Some(PeerRequest::Progress(node)) => {
                     PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
                 }
+                Some(claim @ PeerRequest::Claim(_)) => member.answer(member.id(), claim).await,
                 Some(PeerRequest::Recovered(notice)) => fencing::answer(&member.recovery, &notice)
                     .await
                     .unwrap_or_else(|error| decline(&error)),
@@ -150,8 +151,16 @@ impl Member {
                 .map(|led| PeerResponse::Members(Box::new(led))),
             PeerRequest::Join(applicant) => {
                 let Base { context, node, lifetime, knowledge, meta, .. } = &self.base;
-                let admission = admission::Admission { context, node, lifetime, knowledge, meta };
+                let addresses = &self.addresses;
+                let admission =
+                    admission::Admission { context, node, lifetime, knowledge, meta, addresses };
                 admission.admit(&applicant).await.map(PeerResponse::Welcome)
+            }
+            PeerRequest::Claim(claim) => {
+                receiver::receive_claim(&self.heartbeat, claim).await.map(PeerResponse::Verdict)
+            }
+            PeerRequest::ConfirmAddress { node, peer } => {
+                self.addresses.confirm(NodeId(node), peer).map(|()| PeerResponse::Done)
             }
             PeerRequest::Act(order) => {
                 orders::execute_order(&self.placement, order).await.map(|()| PeerResponse::Done)

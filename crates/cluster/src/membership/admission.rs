@@ -9,6 +9,8 @@
 //!
 //! # Invariants
 //! - A node that asks twice is admitted once.
+//! - A process replaces a node only if it is [accepted as that node](crate::membership::addresses),
+//!   because an old copy of a directory looks exactly like a disk that was rolled back.
 //! - A corrupt node is removed only while a majority of each of its groups answers without it.
 //!   Nodes that are allowed to leave do not count.
 
@@ -25,6 +27,8 @@ use crate::exclusion;
 use crate::knowledge::redundancy::{alone, only_replica};
 use crate::knowledge::{Knowledge, Known};
 use crate::lifetime::Lifetime;
+use crate::membership::addresses::AddressGuard;
+use crate::messages::addresses::{Claim, Verdict};
 use crate::messages::{Applicant, ReplacedNode, Welcome};
 use crate::meta_group::MetaGroup;
 use crate::timeouts::FAILURE_TIMEOUT;
@@ -36,6 +40,7 @@ pub(crate) struct Admission<'m> {
     pub lifetime: &'m Lifetime,
     pub knowledge: &'m Knowledge,
     pub meta: &'m MetaGroup,
+    pub addresses: &'m AddressGuard,
 }
 
 impl Admission<'_> {
@@ -49,7 +54,7 @@ impl Admission<'_> {
             self.check_reachable(&applicant.peer).await?;
         }
         if let Some(former) = applicant.replaces {
-            self.remove_replaced(former).await?;
+            self.remove_replaced(former, applicant).await?;
         }
         let incarnation = Incarnation(applicant.incarnation);
         let find = |topology: &Topology| {
@@ -120,22 +125,28 @@ impl Admission<'_> {
         false
     }
 
-    /// Removes the corrupt node that a new one replaces.
-    async fn remove_replaced(&self, former: ReplacedNode) -> Result<(), NodeError> {
-        let node = NodeId(former.node);
+    /// Removes the corrupt node that `applicant` replaces.
+    async fn remove_replaced(
+        &self,
+        former: ReplacedNode,
+        applicant: &Applicant,
+    ) -> Result<(), NodeError> {
+        let ReplacedNode { node, incarnation, cluster, has_moved } = former;
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        if topology.cluster() != ClusterId(former.cluster) {
-            // A node of another cluster has this address, for example after `--init` by mistake.
-            // The right cluster may answer elsewhere.
-            return Err(NodeError::Later(format!("node {node} is of another cluster")));
+        // The applicant repeats its request if it has missed the answer.
+        if topology.nodes().any(|it| it.incarnation == Incarnation(applicant.incarnation)) {
+            return Ok(());
         }
+        let malformed = |_| NodeError::Refused("the peer address is malformed".to_owned());
+        let peer = applicant.peer.parse().map_err(malformed)?;
+        let claim = Claim { cluster, node, incarnation, peer, has_moved };
+        if !matches!(self.addresses.judge(claim).await?, Verdict::Accepted(_)) {
+            let advice = claim.advice(&self.context.options.client.to_string());
+            let why = format!("{peer} is not confirmed as the address of node {node}. {advice}");
+            return Err(NodeError::Later(why));
+        }
+        let node = NodeId(node);
         let Some(known) = topology.node(node) else { return Ok(()) };
-        if known.incarnation != Incarnation(former.incarnation) {
-            let why = format!(
-                "the directory claims to be node {node}, but that node has another directory"
-            );
-            return Err(NodeError::Refused(why));
-        }
         if known.state == NodeState::Gone {
             return Ok(());
         }

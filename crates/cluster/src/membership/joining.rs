@@ -166,10 +166,23 @@ pub(crate) async fn say(
     member: &str,
     body: Bytes,
 ) -> Result<Bytes, Error> {
+    say_as(options, None, incarnation, member, body).await
+}
+
+/// Sends a request as [`say`] does. A running node passes its id as `running_as`, so that a simulated
+/// network applies the faults of that node's links. The receiver does not learn the id.
+pub(crate) async fn say_as(
+    options: &ClusterOptions,
+    running_as: Option<NodeId>,
+    incarnation: Incarnation,
+    member: &str,
+    body: Bytes,
+) -> Result<Bytes, Error> {
     #[cfg(feature = "simulated-cluster")]
     if let Some(simulated) = &options.simulated {
-        return simulated.network.send_join_request(incarnation, member, body).await;
+        return simulated.network.send_join_request(running_as, incarnation, member, body).await;
     }
+    let _ = running_as;
     let introduced =
         send_join_request(join_request(options, incarnation, JOIN_TIMEOUT), member, body).await;
     introduced.map(|(_, answer)| answer)

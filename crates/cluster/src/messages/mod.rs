@@ -16,6 +16,7 @@
 //! A message may arrive late, twice, or not at all. So a request contains everything it depends on:
 //! the term of the sender, the term and the membership of the group, the epoch of the topology.
 
+pub(crate) mod addresses;
 mod base64_field;
 pub(crate) mod recovery;
 
@@ -83,6 +84,10 @@ pub enum PeerRequest {
     Recovered(recovery::Notice),
     /// Asks for the measurements and events of the node's console, from this second since 1970 on.
     Measurements(u64),
+    /// Asks a member to accept the sender as a node at a given address.
+    Claim(addresses::Claim),
+    /// Passes on the confirmation of an operator that a node now has this peer address.
+    ConfirmAddress { node: u64, peer: std::net::SocketAddr },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,6 +108,7 @@ pub enum PeerResponse {
     /// The answer to a heartbeat: the cluster was recovered without its sender.
     Excluded,
     Measurements(Option<String>),
+    Verdict(addresses::Verdict),
     /// Refused for good.
     Refused(String),
     /// Not now, or not by this node. Retry.
@@ -163,6 +169,9 @@ pub struct ReplacedNode {
     /// The incarnation of its directory.
     pub incarnation: u64,
     pub cluster: u64,
+    /// Whether its directory records another peer address than that of the applicant.
+    #[serde(default)]
+    pub has_moved: bool,
 }
 
 /// What an admitted node needs to start.
@@ -463,6 +472,9 @@ pub struct News {
     pub leaderless_ms: Vec<(u16, u64)>,
     /// Nodes whose new copy of a shard made no progress, for `CLUSTER STATUS`.
     pub stalled: Vec<(u64, u16)>,
+    /// The addresses of processes that claim to be a node and await confirmation, for `CLUSTER STATUS`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub claimants: Vec<(u64, String)>,
     /// The state of the cluster, from the leader of the meta group.
     pub summary: Option<Summary>,
     /// The same from another voter, for a node that the leader does not answer.

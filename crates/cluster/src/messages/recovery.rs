@@ -82,4 +82,8 @@ pub struct Notice {
     pub excluded: BTreeSet<u64>,
     /// The addresses of lost nodes that the sender knows.
     pub addresses: BTreeSet<String>,
+    /// The peer addresses of the nodes that continue, by node. They reveal whether the recovery was
+    /// run on copies of their directories.
+    #[serde(default)]
+    pub survivors: BTreeMap<u64, String>,
 }

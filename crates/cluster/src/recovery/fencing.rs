@@ -7,14 +7,16 @@
 //!                                          └─ it notes its own exclusion on its disk, and ends
 //! ```
 //!
-//! # Invariant
+//! # Invariants
 //! - If two parts of a cluster have each recovered without the other, exactly one of them ends.
+//! - A recovery of copied directories does not end the original cluster: a notice counts only if
+//!   the receiver [accepts](crate::membership::addresses) the survivors at the addresses that it names.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use aryavarth_replication::{Error, Timeout};
-use aryavarth_topology::{MAX_VOTERS, NodeState, Topology};
+use aryavarth_replication::{Error, Identity, Timeout};
+use aryavarth_topology::{MAX_VOTERS, NodeId, NodeState, Topology};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -29,11 +31,15 @@ use crate::recovery::service::{RecoveryService, SILENCE};
 /// Interval between two notices to an address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
-/// The peer addresses of the nodes that a topology does not exclude.
-fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
+/// Returns the peer address of each node that a topology does not exclude.
+fn members(topology: &Topology) -> BTreeMap<u64, String> {
     let excluded = exclusion::of(topology);
     let members = topology.nodes().filter(|node| !excluded.contains(&node.id));
-    members.map(|node| node.peer.to_string()).collect()
+    members.map(|node| (node.id.0, node.peer.to_string())).collect()
+}
+
+fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
+    members(topology).into_values().collect()
 }
 
 pub(crate) async fn answer(
@@ -44,6 +50,11 @@ pub(crate) async fn answer(
     let id = service.knowledge.id();
     if notice.cluster != topology.cluster().0 || !exclusion::ends(id, &topology, &notice.excluded) {
         return Ok(PeerResponse::Done);
+    }
+    for (&survivor, address) in &notice.survivors {
+        if !service.addresses.is_plausible(NodeId(survivor), address).await {
+            return Ok(PeerResponse::Done);
+        }
     }
     let unknown = &addresses_of_members(&topology) - &notice.addresses;
     if !unknown.is_empty() {
@@ -95,7 +106,12 @@ impl Fencer {
 
     /// Returns the addresses that lost nodes have named.
     async fn notify_all(&mut self, topology: &Topology) -> BTreeSet<String> {
+        // The topology may not have the address of this node yet.
+        let mut survivors = members(topology);
+        survivors
+            .insert(self.service.knowledge.id().0, self.service.context.options.peer.to_string());
         let notice = encode(&PeerRequest::Recovered(Notice {
+            survivors,
             cluster: topology.cluster().0,
             excluded: exclusion::ids(&exclusion::of(topology)),
             addresses: self.addresses.clone(),
@@ -134,15 +150,7 @@ impl Fencer {
     /// Sends as a process without an id, because no connection of a node reaches an excluded one.
     async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
         let options = &self.service.context.options;
-        let incarnation = self.service.identity.incarnation;
-        #[cfg(feature = "simulated-cluster")]
-        if let Some(simulated) = &options.simulated {
-            let from = self.service.knowledge.id();
-            return simulated
-                .network
-                .send_join_request_from(from, incarnation, address, notice)
-                .await;
-        }
-        joining::say(options, incarnation, address, notice).await
+        let Identity { node, incarnation, .. } = self.service.identity;
+        joining::say_as(options, Some(node), incarnation, address, notice).await
     }
 }

@@ -12,6 +12,7 @@ use crate::exclusion;
 use crate::knowledge::Knowledge;
 use crate::leadership::time_marks::TimeMarks;
 use crate::lifetime::Lifetime;
+use crate::membership::addresses::AddressGuard;
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
 use crate::peers::Peers;
@@ -28,6 +29,7 @@ pub(crate) struct RecoveryService {
     pub(super) lifetime: Arc<Lifetime>,
     pub(super) knowledge: Arc<Knowledge>,
     pub(super) peers: Arc<Peers>,
+    pub(crate) addresses: Arc<AddressGuard>,
     pub(super) meta: Arc<MetaGroup>,
     pub(super) meta_client: Arc<MetaClient>,
     pub(super) clocks: Arc<TimeMarks>,
@@ -37,6 +39,7 @@ pub(crate) struct RecoveryService {
 impl RecoveryService {
     pub(crate) fn new(
         base: &Base,
+        addresses: &Arc<AddressGuard>,
         clocks: &Arc<TimeMarks>,
         replicas: &Arc<ReplicaService>,
     ) -> RecoveryService {
@@ -48,6 +51,7 @@ impl RecoveryService {
             lifetime: Arc::clone(&base.lifetime),
             knowledge: Arc::clone(&base.knowledge),
             peers: Arc::clone(&base.peers),
+            addresses: Arc::clone(addresses),
             meta: Arc::clone(&base.meta),
             meta_client: Arc::clone(&base.meta_client),
             clocks: Arc::clone(clocks),

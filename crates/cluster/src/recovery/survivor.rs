@@ -53,25 +53,29 @@ fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<Entry>, NodeE
     Ok(forced::last_entry(data, shard)?.map(|id| (id.term.0, id.index.0)))
 }
 
-fn report(service: &RecoveryService) -> Result<Survivor, NodeError> {
+/// Describes the replica that a store has of `shard`.
+pub(super) fn replica_of(data: &EngineStore, shard: ShardId) -> Result<Replica, NodeError> {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
+    Ok(Replica {
+        last: last_entry(data, shard)?,
+        horizon: data.inconsistent_until(shard)?.map(|entry| entry.index.0),
+        voter_sets: forced::voter_sets(data, shard)?.iter().map(ids).collect(),
+        split_off: data.known_splits(shard).iter().map(|shard| shard.0).collect(),
+    })
+}
+
+fn report(service: &RecoveryService) -> Result<Survivor, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     let mut survivor = Survivor {
         record: NodeRecord::of(service),
         removed: readmission::running_nodes(service, &topology),
         topology: topology.encode(),
-        excluded: ids(&service.node.roster().excluded()),
+        excluded: exclusion::ids(&service.node.roster().excluded()),
         is_corrupt: service.context.store.hides_keys(),
         ..Survivor::default()
     };
     for shard in service.data.shards() {
-        let replica = Replica {
-            last: last_entry(&service.data, shard)?,
-            horizon: service.data.inconsistent_until(shard)?.map(|entry| entry.index.0),
-            voter_sets: forced::voter_sets(&service.data, shard)?.iter().map(ids).collect(),
-            split_off: service.data.known_splits(shard).iter().map(|shard| shard.0).collect(),
-        };
-        survivor.replicas.insert(shard.0, replica);
+        survivor.replicas.insert(shard.0, replica_of(&service.data, shard)?);
     }
     let raise = |highest: &mut BTreeMap<u16, u64>, shard, value: u64| {
         let known = highest.entry(shard).or_default();

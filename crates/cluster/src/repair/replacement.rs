@@ -31,8 +31,10 @@ use crate::error::NodeError;
 use crate::files::identity_file::{FILE, IdentityFile, Phase, StoreContent};
 use crate::files::{saved_topology, version_file};
 use crate::knowledge::redundancy::{alone, only_replica};
+use crate::membership::claims;
 use crate::membership::joining::{self, asked};
 use crate::messages::ReplacedNode;
+use crate::messages::addresses::Claim;
 use crate::options::ClusterOptions;
 use crate::repair::{opening, rollback};
 
@@ -40,7 +42,7 @@ use crate::repair::{opening, rollback};
 const ASIDE: &str = "damaged-node-";
 
 /// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
-/// data.
+/// data. A node that starts at a new address first waits until the cluster accepts it there.
 ///
 /// # Errors
 /// As [`KvStore::open_with`], or why the node cannot be replaced.
@@ -51,6 +53,7 @@ pub async fn open_or_replace(
     start: &Start,
 ) -> Result<KvStore, NodeError> {
     version_file::check_directory(options)?;
+    claims::await_acceptance(options, start).await?;
     // Nothing may expire by the clock of this host alone.
     let store = store.timekeeper(Timekeeper::Cluster);
     let data_dir = &options.data_dir;
@@ -94,7 +97,7 @@ pub async fn open_or_replace(
 }
 
 /// The identity file before the replacement began; `None` if none has begun.
-fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
+pub(crate) fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
     let Phase::Replacing { cluster, shards, former: node, incarnation, replicas } =
         identity_file.phase
     else {
@@ -148,16 +151,16 @@ async fn replace(
         _ => found,
     };
     let before = former(identity_file).ok_or(NodeError::NoCluster)?;
-    let Phase::Member { cluster, node, .. } = before.phase else {
-        return Err(NodeError::NoCluster);
-    };
+    let identity = before.identity().ok_or(NodeError::NoCluster)?;
+    let node = identity.node;
     tracing::error!(
         %node,
         corruption,
         "store not usable: asking the other nodes to replace this one"
     );
-    let former =
-        ReplacedNode { node: node.0, incarnation: before.incarnation.0, cluster: cluster.0 };
+    let Claim { cluster, incarnation, has_moved, .. } =
+        Claim::of(identity, options.peer, Some(&known));
+    let former = ReplacedNode { node: node.0, incarnation, cluster, has_moved };
     let members = asked(&known, node, start);
     let welcome =
         match joining::ask(options, identity_file.incarnation, Some(former), &members.into()).await

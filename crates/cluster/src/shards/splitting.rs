@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{
-    Basis, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
+    Basis, EngineStore, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
 };
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot, log_group};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Sharding, Slot, log_group};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -43,9 +43,26 @@ const TRIES: u32 = 5;
 /// How long the others may take to apply the split, and to vote.
 const ELECTION: Duration = Duration::from_millis(60);
 
+/// Makes `slots` reflect the replicas and the splits that a store has, now and later. `created` is
+/// notified when a split creates a replica.
+pub(crate) fn follow_splits(
+    store: EngineStore,
+    slots: &Arc<Slots>,
+    sharding: Sharding,
+    created: &Arc<Notify>,
+) -> Result<EngineStore, NodeError> {
+    let store = match sharding {
+        Sharding::Growing(_) => store.with_splits(listener(slots, created), extent(slots))?,
+        Sharding::Fixed(_) => store,
+    };
+    // A shard with a replica here exists.
+    slots.open(store.shards());
+    Ok(store)
+}
+
 /// Reports splits that the store applies: to the slots at once, and to the member as soon as it
 /// exists.
-pub(crate) fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
+fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
     let slots = Arc::clone(slots);
     let created = Arc::clone(created);
     Arc::new(move |into: &BTreeSet<ShardId>| {
@@ -58,7 +75,7 @@ pub(crate) fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::List
 }
 
 /// Determines which keys belong to a shard, given the shards that were split off it.
-pub(crate) fn extent(slots: &Arc<Slots>) -> split::Extent {
+fn extent(slots: &Arc<Slots>) -> split::Extent {
     let slots = Arc::clone(slots);
     Arc::new(move |shard, split_off| {
         let slots = Arc::clone(&slots);

@@ -12,9 +12,7 @@ use crate::proto;
 use crate::raft::timing::{Timeout, Timing};
 use crate::security::connection::Connector;
 use crate::security::handshake::Secret;
-use crate::security::identity::{
-    Identity, IdentityHeaders, Incarnation, NO_CLUSTER, NO_NODE, PROTOCOL, Roster,
-};
+use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NO_NODE};
 use crate::security::tls::Tls;
 
 #[derive(Clone, Debug)]
@@ -43,9 +41,7 @@ pub fn send_join_request<'a>(
 ) -> BoxFuture<'a, Result<(Identity, Bytes)>> {
     Box::pin(async move {
         let JoinRequest { incarnation, secret, tls, from, timing, within } = join_request;
-        let identity = Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation };
-        let identity_headers =
-            Arc::new(IdentityHeaders { identity, roster: Roster::default(), protocol: PROTOCOL });
+        let identity_headers = Arc::new(IdentityHeaders::of_stranger(incarnation));
         let tls = Tls::or_drawn_key(tls).map_err(|error| Error::Unreachable {
             address: address.to_owned(),
             cause: error.to_string(),

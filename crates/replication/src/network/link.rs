@@ -27,10 +27,9 @@ use crate::network::peers::{Client, Signer, describe};
 use crate::proto;
 use crate::runtime;
 #[cfg(feature = "simulation")]
-use crate::security::identity::NodeId;
 use crate::security::identity::Refusal;
 #[cfg(feature = "simulation")]
-use crate::simulation::{Connection, SimEndpoint};
+use crate::simulation::{Connection, SimRoute};
 
 /// Messages that wait for the transport.
 const PARCELS: usize = 4;
@@ -92,14 +91,9 @@ impl Link {
 
     /// A stream over a simulated network.
     #[cfg(feature = "simulation")]
-    pub fn simulated(
-        sim_endpoint: SimEndpoint,
-        to: NodeId,
-        connection: Connection,
-        timeout: Duration,
-    ) -> Link {
+    pub fn simulated(route: SimRoute, connection: Connection, timeout: Duration) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
-        runtime::spawn(sim_endpoint.serve(to, connection, timeout, asked));
+        runtime::spawn(route.serve(connection, timeout, asked));
         Link { queue }
     }
 

@@ -37,7 +37,7 @@ use crate::raft::timing::Timing;
 use crate::security::connection::Connector;
 use crate::security::identity::{Identity, IdentityHeaders, NO_NODE, NodeId, Refusal};
 #[cfg(feature = "simulation")]
-use crate::simulation::{Connection, SimBulk, SimEndpoint};
+use crate::simulation::{Connection, SimEndpoint, SimRoute};
 
 /// Size of the largest message: one entry with the largest batch that the engine accepts.
 pub(crate) const MAX_MESSAGE: usize = (1 << 30) + (64 << 20);
@@ -120,7 +120,7 @@ pub(crate) struct Peer {
 pub(crate) enum Bulk {
     Real(Box<Reconnecting>),
     #[cfg(feature = "simulation")]
-    Simulated(SimBulk),
+    Simulated(SimRoute),
 }
 
 /// A connection that can be replaced.
@@ -283,17 +283,14 @@ impl Peers {
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
             let timeout = self.0.timing.append_timeout();
-            let link =
-                |connection| Link::simulated(sim_endpoint.clone(), node, connection, timeout);
+            let route = sim_endpoint.route_to(node, address);
+            let link = |connection| Link::simulated(route.clone(), connection, timeout);
             return Ok(Peer {
                 address: address.to_owned(),
                 urgent: link(Connection::Urgent),
                 entries: link(Connection::Entries),
-                bulk: Bulk::Simulated(SimBulk { sim_endpoint: sim_endpoint.clone(), to: node }),
-                snapshots: Bulk::Simulated(SimBulk {
-                    sim_endpoint: sim_endpoint.clone(),
-                    to: node,
-                }),
+                bulk: Bulk::Simulated(route.clone()),
+                snapshots: Bulk::Simulated(route),
             });
         }
         let timeouts = LinkTimeouts {

@@ -27,9 +27,7 @@ use crate::raft::timing::Timing;
 use crate::security::acceptor::Incoming;
 use crate::security::connection::Connector;
 use crate::security::handshake::Secret;
-use crate::security::identity::{
-    Identity, IdentityHeaders, Incarnation, NO_CLUSTER, NO_NODE, PROTOCOL, Refusal, Roster,
-};
+use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, Refusal};
 use crate::security::tls::Tls;
 
 /// Accepts connections at the peer address until it is stopped.
@@ -56,9 +54,7 @@ impl ProbeListener {
             let tls = Tls::or_drawn_key(tls).map_err(|error| unusable(error.to_string()))?;
             let socket = TcpListener::bind(listen).await;
             let socket = socket.map_err(|error| unusable(error.to_string()))?;
-            let identity = Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation };
-            let identity_headers =
-                IdentityHeaders { identity, roster: Roster::default(), protocol: PROTOCOL };
+            let identity_headers = IdentityHeaders::of_stranger(incarnation);
             let (stop, stopping) = watch::channel(false);
             let service = NoNodeYet { identity_headers, answer };
             let server = serve(Incoming::new(socket, tls, secret, timing), service, stopping);

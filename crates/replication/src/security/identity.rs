@@ -8,10 +8,18 @@
 //!  aryavarth-node          the caller's node id
 //!  aryavarth-incarnation   16 hex digits; drawn when a directory joins, so that a wiped disk shows
 //!  aryavarth-to            the node the caller means; 0: any node
+//!  aryavarth-address       the peer address at which the caller listens
+//!  aryavarth-voters        where the caller believes the voters of the meta group are: 1=ADDRESS,2=…
 //! ```
 //!
-//! So each side knows the other. Otherwise a caller would mistake an empty directory at a known
-//! address for the old node.
+//! The incarnation distinguishes a node from an empty directory that has taken its address. The
+//! address distinguishes it from a copy of its directory, which has the same cluster id, node id,
+//! incarnation and secret. A member is therefore accepted only from the address that the [`Roster`]
+//! has for it, and the layer above decides when that address may change.
+//!
+//! A node that has just joined is not in every roster yet, so its address proves nothing. It is
+//! accepted if it agrees on the addresses of the voters. A node that has joined a cluster of copies
+//! names the addresses of those copies, and is refused.
 //!
 //! The headers need no proof: the peer has proven on the connection that it knows the cluster's
 //! secret, see [`handshake`](crate::security::handshake).
@@ -65,16 +73,22 @@ pub enum Refusal {
     AnotherIncarnation,
     #[error("this address belongs to another node than the one that was called")]
     WrongNode,
+    #[error(
+        "the nodes disagree on the address of a member: it has moved without confirmation, or it runs \
+         on a copy of a directory"
+    )]
+    AnotherAddress,
 }
 
 impl Refusal {
-    const ALL: [(Refusal, &'static str); 6] = [
+    const ALL: [(Refusal, &'static str); 7] = [
         (Refusal::NoIdentity, "no-identity"),
         (Refusal::AnotherProtocol, "protocol-too-new"),
         (Refusal::AnotherCluster, "another-cluster"),
         (Refusal::WrongSecret, "wrong-secret"),
         (Refusal::AnotherIncarnation, "another-incarnation"),
         (Refusal::WrongNode, "not-me"),
+        (Refusal::AnotherAddress, "another-address"),
     ];
     const HEADER: &'static str = "aryavarth-refusal";
 
@@ -101,24 +115,40 @@ impl Refusal {
     }
 }
 
-/// The incarnations of known nodes, and the addresses of nodes that have moved.
-/// The first incarnation seen of a node is accepted.
+/// The nodes that this node exchanges messages with: their incarnations and their addresses.
+///
+/// For a node that has not been [expected](Roster::expect), the first incarnation seen is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
+    /// The expected nodes, which are accepted only from their entry in `addresses`.
+    members: Arc<RwLock<BTreeSet<NodeId>>>,
+    /// The voters of the meta group, whose addresses this node sends along with its identity.
+    voters: Arc<RwLock<BTreeSet<NodeId>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
     excluded: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
 impl Roster {
-    /// From now on accepts only this incarnation of `node`.
+    /// Accepts `node` from now on only with this incarnation, and only from its
+    /// [address](Roster::set_address).
     pub fn expect(&self, node: NodeId, incarnation: Incarnation) {
-        let mut known = self.incarnations.write();
-        known.insert(node, incarnation);
+        self.incarnations.write().insert(node, incarnation);
+        self.members.write().insert(node);
     }
 
-    /// From now on `node` is reached at `address`, which overrides the configuration of the groups.
+    /// Sets the voters of the meta group. Peers that do not know this node yet compare the addresses
+    /// of these voters with their own.
+    pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
+        *self.voters.write() = voters;
+    }
+
+    /// Sets the address at which `node` is reached, and from which it is accepted. It overrides the
+    /// address in the configuration of the groups.
+    ///
+    /// Whichever process listens there gets the authority of the node, so the caller must have
+    /// evidence that it is that node.
     pub fn set_address(&self, node: NodeId, address: String) {
         self.addresses.write().insert(node, address);
     }
@@ -144,6 +174,20 @@ impl Roster {
     pub fn forget(&self, node: NodeId) {
         self.incarnations.write().remove(&node);
         self.addresses.write().remove(&node);
+        self.members.write().remove(&node);
+    }
+
+    /// Returns whether `node` is a member whose address is not `address`.
+    fn is_elsewhere(&self, node: NodeId, address: &str) -> bool {
+        let is_member = self.members.read().contains(&node);
+        is_member && self.addresses.read().get(&node).is_some_and(|known| known != address)
+    }
+
+    /// Returns the addresses of the voters other than `myself`.
+    fn voter_addresses(&self, myself: NodeId) -> Vec<(NodeId, String)> {
+        let voters = self.voters.read();
+        let others = voters.iter().filter(|voter| **voter != myself);
+        others.filter_map(|voter| Some((*voter, self.address(*voter)?))).collect()
     }
 
     /// The node of another cluster that a peer expected at the address of this one, if any. The
@@ -172,36 +216,69 @@ impl Roster {
 #[derive(Clone, Debug)]
 pub(crate) struct IdentityHeaders {
     pub identity: Identity,
+    /// The peer address of this node, or `None` for a process that is not a node yet.
+    pub address: Option<String>,
     pub roster: Roster,
     pub protocol: u32,
 }
 
 impl IdentityHeaders {
+    /// Returns the headers of a process that is not a node yet.
+    pub fn of_stranger(incarnation: Incarnation) -> IdentityHeaders {
+        IdentityHeaders {
+            identity: Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation },
+            address: None,
+            roster: Roster::default(),
+            protocol: PROTOCOL,
+        }
+    }
+
+    /// Returns what this node says about itself in a message to `to`.
+    pub fn claim_for(&self, to: NodeId) -> Claim {
+        Claim {
+            protocol: self.protocol,
+            identity: self.identity,
+            to,
+            address: self.address.clone(),
+            voters: self.roster.voter_addresses(self.identity.node),
+        }
+    }
+
     /// Adds this node's identity to a message to `to`.
     pub fn sign(&self, headers: &mut MetadataMap, to: NodeId) {
-        let claim = Claim { protocol: self.protocol, identity: self.identity, to };
+        let claim = self.claim_for(to);
         let mut put = |name: &'static str, value: String| {
-            let value = MetadataValue::try_from(value).expect("hex digits and decimals are ASCII");
-            headers.insert(name, value);
+            // Only an address that a faulty peer has reported can contain a control character.
+            if let Ok(value) = MetadataValue::try_from(value) {
+                headers.insert(name, value);
+            }
         };
         put("aryavarth-protocol", claim.protocol.to_string());
         put("aryavarth-topology", claim.identity.cluster.to_string());
         put("aryavarth-node", claim.identity.node.to_string());
         put("aryavarth-incarnation", claim.identity.incarnation.to_string());
         put("aryavarth-to", to.to_string());
+        if let Some(address) = claim.address {
+            put("aryavarth-address", address);
+            let voters = claim.voters.iter().map(|(voter, address)| format!("{voter}={address}"));
+            put("aryavarth-voters", Vec::from_iter(voters).join(","));
+        }
     }
 
-    /// The identity of the peer, if it is accepted.
+    /// Returns the identity of the peer that sent these headers, if it is accepted.
     pub fn check(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
-        let claim = self.claim(headers, ExpectedCluster::Own).inspect_err(|refusal| {
-            if *refusal == Refusal::AnotherCluster
-                && let Ok(claim) = self.claim(headers, ExpectedCluster::Any)
-                && claim.to != NO_NODE
-            {
+        self.accept(&self.claim(headers)?)
+    }
+
+    /// Returns the identity of the peer that makes this claim, if it is accepted.
+    pub fn accept(&self, claim: &Claim) -> Result<Identity, Refusal> {
+        if claim.identity.cluster != self.identity.cluster {
+            if claim.to != NO_NODE {
                 // Only the first one is kept.
                 let _ = self.roster.mistaken_for.set((claim.identity.cluster, claim.to));
             }
-        })?;
+            return Err(Refusal::AnotherCluster);
+        }
         if claim.to != NO_NODE && claim.to != self.identity.node {
             return Err(Refusal::WrongNode);
         }
@@ -209,28 +286,53 @@ impl IdentityHeaders {
             // Two directories have the same node id, or one is a copy.
             return Err(Refusal::AnotherIncarnation);
         }
+        self.check_address(claim)?;
         self.roster.admit(claim.identity.node, claim.identity.incarnation)?;
         Ok(claim.identity)
     }
 
+    /// Refuses a member that is not at its known address, and an unknown node that believes a voter
+    /// to be somewhere else.
+    fn check_address(&self, claim: &Claim) -> Result<(), Refusal> {
+        // Earlier builds send no address.
+        let Some(address) = &claim.address else { return Ok(()) };
+        let node = claim.identity.node;
+        if self.roster.addresses.read().get(&node) == Some(address) {
+            return Ok(());
+        }
+        let mut other_voters =
+            claim.voters.iter().filter(|(voter, _)| *voter != self.identity.node);
+        if self.roster.is_elsewhere(node, address)
+            || other_voters.any(|(voter, address)| self.roster.is_elsewhere(*voter, address))
+        {
+            return Err(Refusal::AnotherAddress);
+        }
+        Ok(())
+    }
+
     /// The identity of a process that is not a node yet.
     pub fn check_stranger(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
-        let claim = self.claim(headers, ExpectedCluster::Any)?;
+        let claim = self.claim(headers)?;
         let stranger = claim.identity.cluster == NO_CLUSTER && claim.identity.node == NO_NODE;
         if stranger { Ok(claim.identity) } else { Err(Refusal::AnotherCluster) }
     }
 
     /// The identity of the node that answered, of any cluster.
     pub fn check_host(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
-        Ok(self.claim(headers, ExpectedCluster::Any)?.identity)
+        Ok(self.claim(headers)?.identity)
     }
 
-    /// Reads the headers of a message, and checks protocol version and cluster.
-    fn claim(&self, headers: &MetadataMap, expected: ExpectedCluster) -> Result<Claim, Refusal> {
+    /// Reads the headers of a message, and checks the protocol version.
+    fn claim(&self, headers: &MetadataMap) -> Result<Claim, Refusal> {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let decimal = |name: &str| text(name).and_then(|text| text.parse::<u64>().ok());
         let hexadecimal =
             |name: &str| text(name).and_then(|text| u64::from_str_radix(text, 16).ok());
+        let voter = |entry: &str| {
+            let (node, address) = entry.split_once('=')?;
+            Some((NodeId(node.parse().ok()?), address.to_owned()))
+        };
+        let voters = text("aryavarth-voters").unwrap_or_default().split(',');
         let read = || {
             Some(Claim {
                 protocol: u32::try_from(decimal("aryavarth-protocol")?).ok()?,
@@ -240,30 +342,25 @@ impl IdentityHeaders {
                     incarnation: Incarnation(hexadecimal("aryavarth-incarnation")?),
                 },
                 to: NodeId(decimal("aryavarth-to")?),
+                address: text("aryavarth-address").map(str::to_owned),
+                voters: voters.filter_map(voter).collect(),
             })
         };
         let claim = read().ok_or(Refusal::NoIdentity)?;
         if claim.protocol != self.protocol {
             return Err(Refusal::AnotherProtocol);
         }
-        if expected == ExpectedCluster::Own && claim.identity.cluster != self.identity.cluster {
-            return Err(Refusal::AnotherCluster);
-        }
         Ok(claim)
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ExpectedCluster {
-    Own,
-    Any,
-}
-
-/// The content of the headers.
-struct Claim {
+/// What a peer says about itself in the headers of a message.
+pub(crate) struct Claim {
     protocol: u32,
     identity: Identity,
     to: NodeId,
+    address: Option<String>,
+    voters: Vec<(NodeId, String)>,
 }
 
 #[cfg(test)]
@@ -277,9 +374,43 @@ mod tests {
                 node: NodeId(node),
                 incarnation: Incarnation(node * 100),
             },
+            address: Some(format!("10.0.0.{node}:16379")),
             roster: Roster::default(),
             protocol: PROTOCOL,
         }
+    }
+
+    /// Makes nodes 1 to 3 the members and voters that `at` knows, with addresses in `network`.
+    fn add_members(at: &IdentityHeaders, network: &str) {
+        for node in 1..=3 {
+            at.roster.expect(NodeId(node), Incarnation(node * 100));
+            at.roster.set_address(NodeId(node), format!("{network}.{node}:16379"));
+        }
+        at.roster.set_voters((1..=3).map(NodeId).collect());
+    }
+
+    #[test]
+    fn a_member_is_accepted_only_from_its_known_address() {
+        let at = identity_headers(2);
+        add_members(&at, "10.0.0");
+        let original = identity_headers(1);
+        let copy = IdentityHeaders { address: Some("10.9.9.1:16379".into()), ..original.clone() };
+        assert_eq!(call(&copy, 2, &at), Err(Refusal::AnotherAddress));
+        assert_eq!(call(&original, 2, &at), Ok(original.identity));
+        at.roster.set_address(NodeId(1), "10.9.9.1:16379".into());
+        assert_eq!(call(&copy, 2, &at), Ok(original.identity));
+        assert_eq!(call(&original, 2, &at), Err(Refusal::AnotherAddress));
+    }
+
+    #[test]
+    fn an_unknown_node_is_accepted_only_if_it_agrees_on_the_addresses_of_the_voters() {
+        let at = identity_headers(2);
+        add_members(&at, "10.0.0");
+        let newcomer = identity_headers(4);
+        add_members(&newcomer, "10.9.9");
+        assert_eq!(call(&newcomer, 2, &at), Err(Refusal::AnotherAddress));
+        add_members(&newcomer, "10.0.0");
+        assert_eq!(call(&newcomer, 2, &at), Ok(newcomer.identity));
     }
 
     fn call(from: &IdentityHeaders, to: u64, at: &IdentityHeaders) -> Result<Identity, Refusal> {

@@ -18,4 +18,4 @@ pub use host::{Entered, Host, Pace};
 pub use inspect::{SeenVote, read_vote, read_voters};
 pub use network::{Connection, Delivery, Kind, NetworkModel, SimMessage, SimNetwork};
 
-pub(crate) use network::{SimBulk, SimEndpoint};
+pub(crate) use network::{SimEndpoint, SimRoute};

@@ -11,6 +11,9 @@
 //! address without a node is refused after its delay. When a connection breaks, the sender is
 //! notified, but the message may still arrive as a *stale copy*: late, perhaps several times, after
 //! messages of the next connection. Its answer is dropped.
+//!
+//! Messages are routed by address, and the receiver checks the identity of the sender as it does on
+//! a real connection. Two processes can therefore claim to be the same node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,7 +37,7 @@ use crate::network::pipe::Messages;
 use crate::proto::peer_server::Peer;
 use crate::proto::{self, request, snapshot_part};
 use crate::runtime;
-use crate::security::identity::{Incarnation, NO_NODE, NodeId};
+use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, NodeId, Refusal};
 
 /// Parts of a snapshot, or messages of a pipe, between the network and the receiver.
 const PARTS: usize = 4;
@@ -114,7 +117,9 @@ pub struct SimNetwork(Arc<Shared>);
 
 struct Shared {
     model: Arc<dyn NetworkModel>,
-    inboxes: Mutex<BTreeMap<NodeId, Inbox>>,
+    /// The processes that are listening, by address.
+    inboxes: Mutex<BTreeMap<String, Inbox>>,
+    /// The node that most recently listened at each address.
     places: Mutex<BTreeMap<String, NodeId>>,
 }
 
@@ -136,35 +141,21 @@ impl SimNetwork {
         SimNetwork(Arc::new(Shared { model, inboxes: Mutex::default(), places: Mutex::default() }))
     }
 
-    pub(crate) fn open(&self, node: NodeId, address: String, host: Host, listener: Listener) {
-        let mut places = self.0.places.lock();
-        places.insert(address, node);
-        drop(places);
-        let mut inboxes = self.0.inboxes.lock();
-        inboxes.insert(node, Inbox { host, listener });
+    pub(crate) fn open(&self, address: String, host: Host, listener: Listener) {
+        self.0.places.lock().insert(address.clone(), listener.identity_headers.identity.node);
+        self.0.inboxes.lock().insert(address, Inbox { host, listener });
     }
 
     /// The node at this address stops listening.
     pub fn close(&self, address: &str) {
-        if let Some(node) = self.node_at(address) {
-            self.0.inboxes.lock().remove(&node);
-        }
+        self.0.inboxes.lock().remove(address);
     }
 
-    /// As [`send_join_request`](crate::send_join_request).
+    /// Simulates [`send_join_request`](crate::send_join_request). If the sender is a running `node`,
+    /// the request is subject to the faults of that node's links.
     pub async fn send_join_request(
         &self,
-        stranger: Incarnation,
-        address: &str,
-        body: Bytes,
-    ) -> error::Result<Bytes> {
-        self.send_join_request_from(NO_NODE, stranger, address, body).await
-    }
-
-    /// The same over the links of a node, with their faults.
-    pub async fn send_join_request_from(
-        &self,
-        node: NodeId,
+        node: Option<NodeId>,
         stranger: Incarnation,
         address: &str,
         body: Bytes,
@@ -174,19 +165,21 @@ impl SimNetwork {
             cause: cause.to_owned(),
         };
         let to = self.node_at(address).ok_or_else(|| unreachable("connection refused"))?;
-        let sim_endpoint = SimEndpoint { network: self.clone(), node };
-        let bulk = SimBulk { sim_endpoint, to };
-        let answer = tokio::time::timeout(TIMEOUT, bulk.send_join_request(stranger, body)).await;
+        let network = self.clone();
+        let route = SimRoute {
+            network,
+            from: node.unwrap_or(NO_NODE),
+            to,
+            address: address.into(),
+            caller: None,
+        };
+        let answer = tokio::time::timeout(TIMEOUT, route.send_join_request(stranger, body)).await;
         let answer = answer.map_err(|_| unreachable("timeout"))?;
         answer.map_err(|status| unreachable(status.message()))
     }
 
     fn node_at(&self, address: &str) -> Option<NodeId> {
         self.0.places.lock().get(address).copied()
-    }
-
-    fn inbox(&self, node: NodeId) -> Option<Inbox> {
-        self.0.inboxes.lock().get(&node).cloned()
     }
 
     /// Calls `arrive` after `journey`.
@@ -239,7 +232,19 @@ impl SimNetwork {
 #[derive(Clone, Debug)]
 pub(crate) struct SimEndpoint {
     pub network: SimNetwork,
-    pub node: NodeId,
+    pub caller: Arc<IdentityHeaders>,
+}
+
+/// The way from one process to the process at an address.
+#[derive(Clone, Debug)]
+pub(crate) struct SimRoute {
+    network: SimNetwork,
+    from: NodeId,
+    to: NodeId,
+    address: Arc<str>,
+    /// The identity that the receiver checks, or `None` for requests that the listener checks itself
+    /// or accepts from any process.
+    caller: Option<Arc<IdentityHeaders>>,
 }
 
 /// The sender of a request, which may arrive twice but is answered once.
@@ -256,16 +261,14 @@ impl Waiting {
 }
 
 impl SimEndpoint {
-    /// Sends the requests of a link, until its last handle is dropped.
-    pub async fn serve(
-        self,
-        to: NodeId,
-        connection: Connection,
-        timeout: Duration,
-        mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
-    ) {
-        while let Some(asked) = asked.recv().await {
-            self.ask(to, connection, timeout, asked);
+    /// Returns the route to the node `to`, which is expected at `address`.
+    pub fn route_to(&self, to: NodeId, address: &str) -> SimRoute {
+        SimRoute {
+            network: self.network.clone(),
+            from: self.caller.identity.node,
+            to,
+            address: address.into(),
+            caller: Some(Arc::clone(&self.caller)),
         }
     }
 
@@ -275,13 +278,36 @@ impl SimEndpoint {
         asked: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
         let to = self.network.node_at(address).ok_or_else(nobody)?;
-        let bulk = SimBulk { sim_endpoint: self.clone(), to };
+        let route = SimRoute { caller: None, ..self.route_to(to, address) };
         let padding = asked.get_ref().padding.clone();
         let answer = |listener: Listener| async move { listener.hello(asked).await };
-        bulk.converse(&padding, answer, |_| &[]).await
+        route.converse(&padding, answer, |_| &[]).await
+    }
+}
+
+impl SimRoute {
+    /// Sends the requests of a link, until its last handle is dropped.
+    pub async fn serve(
+        self,
+        connection: Connection,
+        timeout: Duration,
+        mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
+    ) {
+        while let Some(asked) = asked.recv().await {
+            self.ask(connection, timeout, asked);
+        }
     }
 
-    fn ask(&self, to: NodeId, connection: Connection, timeout: Duration, asked: QueuedRequest) {
+    /// Returns the process at the end of the route, or `None` if no process listens there.
+    fn receiver(&self) -> Result<Option<Inbox>, Refusal> {
+        let inbox = self.network.0.inboxes.lock().get(&*self.address).cloned();
+        if let Some((inbox, caller)) = inbox.as_ref().zip(self.caller.as_ref()) {
+            inbox.listener.identity_headers.accept(&caller.claim_for(self.to))?;
+        }
+        Ok(inbox)
+    }
+
+    fn ask(&self, connection: Connection, timeout: Duration, asked: QueuedRequest) {
         let QueuedRequest { request, on_answer } = asked;
         let kind = match &request.body {
             Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
@@ -293,23 +319,26 @@ impl SimEndpoint {
         let is_shared = matches!(request.body, Some(request::Body::Renewals(_)));
         let shard = Listener::shard(request.shard).filter(|_| !is_shared);
         let (checksum, bytes) = (crc32c::crc32c(&request.encode_to_vec()), request.encoded_len());
-        let message = SimMessage { from: self.node, to, connection, kind, shard, checksum, bytes };
+        let message =
+            SimMessage { from: self.from, to: self.to, connection, kind, shard, checksum, bytes };
         let waiting = Waiting(Arc::new(Mutex::new(Host::current().zip(Some(on_answer)))));
         let delivery = self.network.0.model.delivery(&message);
         for journey in delivery.stale_copies {
-            let (network, request) = (self.network.clone(), request.clone());
+            let route = self.clone();
+            let request = request.clone();
             self.network.deliver(message, journey, move || {
-                if let Some(inbox) = network.inbox(message.to) {
+                if let Ok(Some(inbox)) = route.receiver() {
                     let nobody = Waiting::default();
-                    inbox.answer(&network, message, request, nobody);
+                    inbox.answer(&route.network, message, request, nobody);
                 }
             });
         }
         if let Some(journey) = delivery.arrives {
-            let (network, waiting) = (self.network.clone(), waiting.clone());
-            self.network.deliver(message, journey, move || match network.inbox(message.to) {
-                Some(inbox) => inbox.answer(&network, message, request, waiting),
-                None => waiting.notify(None),
+            let route = self.clone();
+            let waiting = waiting.clone();
+            self.network.deliver(message, journey, move || match route.receiver() {
+                Ok(Some(inbox)) => inbox.answer(&route.network, message, request, waiting),
+                Ok(None) | Err(_) => waiting.notify(None),
             });
         }
         if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
@@ -357,15 +386,9 @@ impl Inbox {
 }
 
 /// The connection for snapshots and forwarded messages.
-#[derive(Clone, Debug)]
-pub(crate) struct SimBulk {
-    pub sim_endpoint: SimEndpoint,
-    pub to: NodeId,
-}
-
-impl SimBulk {
+impl SimRoute {
     fn message(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
-        let (from, checksum) = (self.sim_endpoint.node, crc32c::crc32c(bytes));
+        let (from, checksum) = (self.from, crc32c::crc32c(bytes));
         SimMessage {
             from,
             to: self.to,
@@ -378,7 +401,7 @@ impl SimBulk {
     }
 
     fn back(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
-        SimMessage { from: self.to, to: self.sim_endpoint.node, ..self.message(kind, shard, bytes) }
+        SimMessage { from: self.to, to: self.from, ..self.message(kind, shard, bytes) }
     }
 
     /// Runs `work` on the other node, and returns a channel with the result.
@@ -389,8 +412,7 @@ impl SimBulk {
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let inbox = self.sim_endpoint.network.inbox(self.to);
-        let inbox = inbox.ok_or_else(nobody)?;
+        let inbox = self.receiver().map_err(Refusal::into_status)?.ok_or_else(nobody)?;
         let (done, outcome) = oneshot::channel();
         let work = work(inbox.listener);
         inbox.host.spawn(async move {
@@ -419,7 +441,7 @@ impl SimBulk {
                 shard = u16::try_from(head.shard).ok().map(ShardId);
             }
             let message = self.message(kind, shard, &part.encode_to_vec());
-            if !self.sim_endpoint.network.travel(message).await {
+            if !self.network.travel(message).await {
                 // The receiver sees a broken stream.
                 return Err(lost());
             }
@@ -438,11 +460,11 @@ impl SimBulk {
         drop(arriving);
         let reply = outcome.ok_or_else(lost)?.await.map_err(|_| lost())??;
         let message = self.back(Kind::SnapshotReply, shard, &reply.encode_to_vec());
-        if self.sim_endpoint.network.travel(message).await { Ok(reply) } else { Err(lost()) }
+        if self.network.travel(message).await { Ok(reply) } else { Err(lost()) }
     }
 
     pub async fn forward(&self, body: Bytes) -> Result<Bytes, Status> {
-        let from = self.sim_endpoint.node;
+        let from = self.from;
         let said = body.clone();
         let answer =
             |listener: Listener| async move { listener.answer_forwarded(from, body).await };
@@ -450,7 +472,7 @@ impl SimBulk {
     }
 
     pub async fn open_pipe(&self, outgoing: Messages) -> Result<Messages, Status> {
-        let network = self.sim_endpoint.network.clone();
+        let network = self.network.clone();
         let (forth, back) =
             (self.message(Kind::Piped, None, &[]), self.back(Kind::Piped, None, &[]));
         let arriving = network.carry(forth, outgoing);
@@ -479,12 +501,12 @@ impl SimBulk {
         F: Future<Output = Result<T, Status>> + Send + 'static,
     {
         let lost = || Status::unavailable("the connection broke");
-        if !self.sim_endpoint.network.travel(self.message(Kind::Forward, None, said)).await {
+        if !self.network.travel(self.message(Kind::Forward, None, said)).await {
             return std::future::pending().await;
         }
         let answer = self.there(answer).await?.await.map_err(|_| lost())??;
         let message = self.back(Kind::ForwardReply, None, bytes(&answer));
-        if self.sim_endpoint.network.travel(message).await {
+        if self.network.travel(message).await {
             return Ok(answer);
         }
         std::future::pending().await

@@ -64,6 +64,7 @@ impl Reports {
         };
         let heartbeats = || self.heartbeats.iter().map(|(node, heartbeat)| (*node, heartbeat));
         Evidence {
+            claimants: BTreeMap::new(),
             topology: &self.topology,
             timing: aryavarth_replication::Timing::default(),
             heartbeats: heartbeats().collect(),

@@ -19,7 +19,7 @@ use crate::member::Member;
 use crate::reserved::group_of;
 use crate::{
     AdminRequest, ClusterNode, ClusterOptions, DataDir, Host, Later, LocalShards, NodeContext,
-    NodeError, Policy, Start,
+    NodeError, Policy, Start, open_or_replace,
 };
 
 pub const SHARDS: u16 = 3;
@@ -109,6 +109,18 @@ pub struct Running<'w> {
     pub host: Arc<FakeHost>,
 }
 
+/// How far [`Place::boot`] has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Boot {
+    Runs,
+    Waits,
+}
+
+/// Returns the start of a node whose `join` setting lists these places.
+pub fn listed(places: &[Place]) -> Start {
+    Start::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
+}
+
 pub fn found() -> Start {
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
     Start::Found { shards, factor: ReplicationFactor::Three }
@@ -126,13 +138,44 @@ impl<'w> Place<'w> {
         }
     }
 
+    /// Returns a place at other addresses whose disk is a snapshot of this one.
+    pub fn copy(&self) -> Place<'w> {
+        let copy = Place::new(self.world);
+        for (path, _) in self.disk.files() {
+            copy.disk.put_file(&path, &self.disk.contents(&path));
+        }
+        copy
+    }
+
+    /// Gives the stopped node other addresses.
+    pub fn relocate(&mut self) {
+        self.peer = self.world.new_address();
+        self.client = self.world.new_address();
+    }
+
+    /// Starts the node as the server does, including the checks that precede the opening of its
+    /// store. A node that is still waiting after some seconds is killed.
+    pub fn boot(&mut self, start: Start) -> Result<Boot, NodeError> {
+        let options = self.options();
+        let opening =
+            open_or_replace(&options, OnCorruption::Replace, self.store_options(), &start);
+        let opening = tokio::time::timeout(Duration::from_secs(10), opening);
+        let Ok(opened) = self.world.run(&self.world.new_host(), opening) else {
+            return Ok(Boot::Waits);
+        };
+        self.start_on(opened?, start).map(|_| Boot::Runs)
+    }
+
     pub fn data_dir(&self) -> DataDir {
         DataDir::on(Arc::new(self.disk.clone()), DIRECTORY)
     }
 
+    pub fn store_options(&self) -> Options {
+        Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()))
+    }
+
     pub fn open_store(&self) -> KvStore {
-        let options = Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()));
-        KvStore::open_with(DIRECTORY, options).unwrap()
+        KvStore::open_with(DIRECTORY, self.store_options()).unwrap()
     }
 
     pub fn options(&self) -> ClusterOptions {

@@ -1,6 +1,7 @@
 //! Nodes in one process: simulated time, disks and network, and no clients.
 
 mod assessment;
+mod copies;
 mod founding;
 mod growth;
 mod harness;

@@ -73,10 +73,7 @@ fn other_nodes_refuse_a_copied_directory() {
     second.join(&first);
     let id = second.id();
     second.kill();
-    let mut twin = Place::new(&world);
-    for (path, _) in second.disk.files() {
-        twin.disk.put_file(&path, &second.disk.contents(&path));
-    }
+    let mut twin = second.copy();
     second.start(Start::Resume).unwrap();
     let run = second.running().member().base.heartbeats.run;
     world.eventually("the restarted process is accepted", || {

@@ -79,7 +79,11 @@ impl World {
     }
 
     pub fn new_disk(&self) -> SimDisk {
-        let disk = SimDisk::with_seed(self.host.random());
+        self.adopt_disk(SimDisk::with_seed(self.host.random()))
+    }
+
+    /// Makes the clock of a disk advance with the time of this world.
+    pub fn adopt_disk(&self, disk: SimDisk) -> SimDisk {
         let mut disks = self.disks.lock();
         disk.set_wall_clock(disks[0].wall_clock());
         disks.push(disk.clone());
@@ -104,6 +108,11 @@ impl World {
         host.kill();
         // The tasks are dropped when their turn comes.
         self.runtime.block_on(tokio::time::sleep(TICK));
+    }
+
+    /// Lets this many seconds pass.
+    pub fn sleep(&self, seconds: u64) {
+        self.runtime.block_on(tokio::time::sleep(Duration::from_secs(seconds)));
     }
 
     /// Lets time pass until `found` returns a value.

@@ -1,0 +1,243 @@
+//! Copies of directories never displace their originals, while nodes that really move are accepted.
+
+use std::net::SocketAddr;
+
+use aryavarth_topology::NodeId;
+
+use super::harness::{Boot, Place, await_stable, listed, replicated, write};
+use super::lives::{all, three};
+use super::world::World;
+use crate::repair::replacement::is_being_replaced;
+use crate::{NodeError, Start};
+
+/// Returns the id and the peer address of each node, as `place` knows them.
+fn members(place: &Place) -> Vec<(NodeId, SocketAddr)> {
+    let topology = place.running().topology();
+    topology.nodes().map(|node| (node.id, node.peer.to_string().parse().unwrap())).collect()
+}
+
+/// Returns the problems in the status of `place`, with the advice for them.
+fn advice(place: &Place) -> String {
+    let running = place.running();
+    format!("{:?}", running.run(running.node.collect_status()).unwrap().summary.problems)
+}
+
+fn set_address(member: &Place, node: u64, peer: SocketAddr) -> Result<(), NodeError> {
+    let running = member.running();
+    running.run(running.member().set_address(NodeId(node), peer))
+}
+
+fn boot_all(places: &mut [Place], start: &Start) {
+    for place in places {
+        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+    }
+}
+
+/// Checks that three nodes are at their addresses, accept writes, and have the key `old`.
+fn assert_serving(places: &[Place]) {
+    let expected: Vec<_> = places.iter().map(|place| (place.id(), place.peer)).collect();
+    let world = places[0].world;
+    world.eventually("the topology has the addresses", || {
+        places.iter().all(|place| members(place) == expected).then_some(())
+    });
+    await_stable(&all(places), 3, 3);
+    write(&all(places), "new", "2");
+    replicated(&all(places), "old", "1");
+    replicated(&all(places), "new", "2");
+    places.iter().for_each(|place| assert_eq!(place.running().ended(), None));
+}
+
+fn production(world: &World) -> Vec<Place<'_>> {
+    let places = three(world);
+    write(&all(&places), "old", "1");
+    replicated(&all(&places), "old", "1");
+    places
+}
+
+#[test]
+fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
+    for is_behind in [true, false] {
+        let world = World::new();
+        let _entered = world.enter();
+        let mut places = production(&world);
+        places[2].kill();
+        let mut copy = places[2].copy();
+        if is_behind {
+            places[2].start(Start::Resume).unwrap();
+            write(&all(&places), "later", "1");
+            replicated(&all(&places), "later", "1");
+            world.sleep(2);
+            places[2].kill();
+        }
+        world.sleep(8);
+        // A copied `join` setting is no evidence either.
+        for start in [Start::Resume, listed(&places)] {
+            assert_eq!(copy.boot(start).unwrap(), Boot::Waits);
+        }
+        let advice = advice(&places[0]);
+        assert!(advice.contains(&format!("cluster set-address 3 {}", copy.peer)), "{advice}");
+        assert_eq!(places[2].boot(Start::Resume).unwrap(), Boot::Runs);
+        assert_serving(&places);
+    }
+}
+
+#[test]
+fn a_copy_that_has_met_its_original_does_not_start_when_the_whole_cluster_is_down() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    let mut copy = places[1].copy();
+    assert!(matches!(copy.boot(Start::Resume), Err(NodeError::Copied { node: NodeId(2), .. })));
+    assert!(advice(&places[0]).contains("cluster fork"));
+    let refused = set_address(&places[0], 2, copy.peer).unwrap_err().to_string();
+    assert!(refused.contains("stop it first"), "{refused}");
+    places.iter_mut().for_each(Place::kill);
+    assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Waits);
+}
+
+#[test]
+fn a_node_moves_once_an_operator_confirms_its_address() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places[1].kill();
+    places[1].relocate();
+    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Waits);
+    set_address(&places[0], 9, places[1].peer).unwrap_err();
+    set_address(&places[0], 2, places[1].peer).unwrap();
+    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Runs);
+    assert_serving(&places);
+}
+
+#[test]
+fn a_majority_moves_once_an_operator_confirms_it_on_the_node_that_stayed() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    for moved in &mut places[1..] {
+        moved.kill();
+        moved.relocate();
+    }
+    for index in 1..3 {
+        assert_eq!(places[index].boot(Start::Resume).unwrap(), Boot::Waits);
+        set_address(&places[0], index as u64 + 1, places[index].peer).unwrap();
+        assert_eq!(places[index].boot(Start::Resume).unwrap(), Boot::Runs);
+    }
+    assert_serving(&places);
+}
+
+#[test]
+fn a_mistyped_address_does_not_lock_the_node_out() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places[1].kill();
+    set_address(&places[0], 2, world.new_address()).unwrap();
+    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Runs);
+    assert_serving(&places);
+}
+
+#[test]
+fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    let image = places[2].copy();
+    write(&all(&places), "later", "1");
+    replicated(&all(&places), "later", "1");
+    world.sleep(2);
+    places[2] = image;
+    let start = listed(&places);
+    // Only the members' own setting counts, so they restart with it, one after the other.
+    for place in &mut places[..2] {
+        place.stop();
+        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+        world.sleep(5);
+    }
+    assert_eq!(places[2].boot(start).unwrap(), Boot::Runs);
+    assert!(is_being_replaced(&places[2].data_dir()));
+    assert_eq!(places[2].id(), NodeId(4));
+    assert_serving(&places);
+}
+
+#[test]
+fn all_nodes_restart_at_new_addresses() {
+    for lists_all in [true, false] {
+        let world = World::new();
+        let _entered = world.enter();
+        let mut places = production(&world);
+        places.iter_mut().for_each(Place::kill);
+        places.iter_mut().for_each(Place::relocate);
+        let start = match lists_all {
+            true => listed(&places),
+            false => Start::Join { member: places[1].peer.to_string() },
+        };
+        boot_all(&mut places[..2], &start);
+        // The last node arrives after the others have recorded their addresses.
+        world.sleep(10);
+        boot_all(&mut places[2..], &start);
+        assert_serving(&places);
+        // The move is over, so a further address needs evidence again.
+        places[2].kill();
+        world.sleep(5);
+        assert_eq!(places[2].copy().boot(start).unwrap(), Boot::Waits);
+    }
+}
+
+#[test]
+fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places.iter_mut().for_each(Place::kill);
+    // The topology of these two keeps the address of the third original.
+    let mut copies: Vec<Place> = places[..2].iter().map(Place::copy).collect();
+    let start = listed(&copies);
+    boot_all(&mut copies, &start);
+    write(&all(&copies), "old", "staging");
+    // A node that joins the copies has an id that the original cluster does not know.
+    let mut added = Place::new(&world);
+    added.join(&copies[0]);
+    // The third original is alone at first, so that only the copies could lead it.
+    boot_all(&mut places[2..], &Start::Resume);
+    world.sleep(10);
+    assert_eq!(places[2].running().value("old").as_deref(), Some("1"));
+    assert_eq!(members(&places[2]).len(), 3);
+    boot_all(&mut places[..2], &Start::Resume);
+    world.sleep(10);
+    assert_serving(&places);
+}
+
+#[test]
+fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places.iter_mut().for_each(Place::kill);
+    let mut copy = places[0].copy();
+    assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Runs);
+    let running = copy.running();
+    let plan = running.run(running.member().recover(None)).unwrap();
+    running.run(running.member().recover(Some(&plan.code))).unwrap();
+    boot_all(&mut places, &Start::Resume);
+    world.sleep(10);
+    assert_serving(&places);
+}
+
+#[test]
+fn the_copy_of_a_removed_node_does_not_join_as_a_new_one() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    let mut copy = places[2].copy();
+    let mut successor = Place::new(&world);
+    successor.join(&places[0]);
+    places[0].running().request(crate::AdminRequest::Remove(3)).unwrap();
+    world.eventually("node 3 is removed", || (members(&places[0]).len() == 3).then_some(()));
+    places[2] = successor;
+    await_stable(&all(&places), 3, 3);
+    world.sleep(2);
+    let refused = copy.boot(Start::Resume).unwrap_err().to_string();
+    assert!(refused.contains("was removed from the cluster"), "{refused}");
+    assert_serving(&places);
+}

@@ -1,0 +1,296 @@
+//! Decides whether a process at a new address is the node that it claims to be.
+//!
+//! A copy of a data directory contains everything that its original knows, and usually runs with
+//! the same secret. Nothing that a process can present therefore distinguishes a node that has moved
+//! from a staging copy of it, and the silence of the original proves nothing either, because every
+//! node is silent during a restart. The only thing that a copy cannot take along is the address.
+//!
+//! For that reason a node id is bound to a peer address, and the replication layer refuses every
+//! connection that uses the id from elsewhere. A process at another address sends a [`Claim`] to the
+//! members, and each member changes the binding only on evidence that does not come from the
+//! claimant:
+//!
+//! | evidence | typical case |
+//! |---|---|
+//! | the topology has this address | the node returns to where it was |
+//! | an operator has confirmed the address | `aryavarth cluster set-address` |
+//! | the registered host name of the node resolves to it | a pod is recreated with another IP address |
+//! | the member's own `join` setting leads to it | containers or machines with stable names |
+//! | the member has moved too, and has found no node that stayed | the whole cluster restarts elsewhere |
+//!
+//! Once the voters of the meta group accept the process, its heartbeats arrive, and the reconciler
+//! writes the new address to the topology, from which all other nodes learn it.
+//!
+//! The last row cannot be distinguished from copies that find only each other. Such copies form a
+//! cluster of their own, but they cannot harm the original cluster, whose members have not moved and
+//! therefore refuse them.
+//!
+//! # Invariants
+//! - The address of a node does not change while its heartbeats still arrive from the old address.
+//! - Nothing that a claimant says about itself counts as evidence for a node in the topology.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use aryavarth_replication::{Identity, Node};
+use aryavarth_topology::{Address, NodeId, Topology};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::context::NodeContext;
+use crate::error::NodeError;
+use crate::knowledge::{Knowledge, is_removed};
+use crate::membership::claims::resolve;
+use crate::messages::PeerRequest;
+use crate::messages::addresses::{Claim, Verdict};
+use crate::peers::Peers;
+use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
+
+/// Guards the addresses under which a member accepts the other nodes.
+pub(crate) struct AddressGuard {
+    context: NodeContext,
+    identity: Identity,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    state: Mutex<GuardState>,
+}
+
+#[derive(Default)]
+struct GuardState {
+    /// The entries of the `join` setting, or `None` until the member has started.
+    contacts: Option<Arc<[String]>>,
+    /// Addresses that an operator has confirmed, and that their nodes have not claimed yet.
+    confirmed: BTreeMap<NodeId, SocketAddr>,
+    /// While the whole cluster appears to be moving, the nodes that have not been found yet, each
+    /// with its old address.
+    awaited: BTreeMap<NodeId, String>,
+}
+
+impl AddressGuard {
+    pub(crate) fn new(
+        context: &NodeContext,
+        identity: Identity,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+    ) -> AddressGuard {
+        AddressGuard {
+            context: context.clone(),
+            identity,
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Starts to decide claims. `contacts` are the entries of the `join` setting.
+    pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
+        let has_moved = self.own_claim().has_moved;
+        let topology = self.knowledge.topology();
+        let mut state = self.state.lock();
+        state.contacts = Some(Arc::clone(contacts));
+        // A `join` setting that lists all nodes says where they are, so no other address counts.
+        if let Some(topology) = topology.filter(|it| has_moved && contacts.len() < it.nodes().len())
+        {
+            let others = topology.nodes().filter(|node| node.id != self.identity.node);
+            state.awaited = others.map(|node| (node.id, node.peer.to_string())).collect();
+        }
+    }
+
+    /// Returns the claim that this node makes to others.
+    pub(crate) fn own_claim(&self) -> Claim {
+        let topology = self.knowledge.topology();
+        Claim::of(self.identity, self.context.options.peer, topology.as_deref())
+    }
+
+    /// Records that a heartbeat was exchanged with `node`. A node that is still at its old address
+    /// shows that the cluster has not moved as a whole.
+    pub(crate) fn note_contact(&self, node: NodeId) {
+        let mut state = self.state.lock();
+        if let Some(old_address) = state.awaited.remove(&node)
+            && self.node.roster().address(node) == Some(old_address)
+        {
+            state.awaited.clear();
+        }
+    }
+
+    /// Decides on a claim. If it is accepted, this member connects to the new address from now on,
+    /// and refuses the old one.
+    ///
+    /// # Errors
+    /// [`NodeError::Later`] if this member cannot judge the claim, because it is starting, belongs
+    /// to another cluster or does not know the node yet. [`NodeError::Refused`] if the node has
+    /// another directory.
+    pub(crate) async fn judge(&self, claim: Claim) -> Result<Verdict, NodeError> {
+        let node = NodeId(claim.node);
+        let topology = self.check_identity(claim)?;
+        if node == self.identity.node {
+            return Ok(Verdict::Duplicate { running_at: self.context.options.peer.to_string() });
+        }
+        // The topology has forgotten the address of a removed node. Such a node displaces no member.
+        let has_stayed = is_removed(&topology, node) && !claim.has_moved;
+        let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
+        if has_evidence && self.bind(node, claim.peer) {
+            return Ok(Verdict::Accepted(self.own_claim()));
+        }
+        self.note_claimant(node, claim.peer);
+        let member = self.context.options.client.to_string();
+        Ok(Verdict::Unconfirmed { registered: self.node.roster().address(node), member })
+    }
+
+    /// Accepts a member that has answered at an entry of this node's `join` setting, which may be a
+    /// proxy or a service in front of it. Returns false if another process still acts as that member.
+    pub(crate) fn accept_contact(&self, claim: Claim) -> bool {
+        let node = NodeId(claim.node);
+        // A member that has joined while this node was offline is not in the known topology yet.
+        let is_new = self.knowledge.topology().is_some_and(|it| node >= it.next_node());
+        node != self.identity.node
+            && (is_new || self.check_identity(claim).is_ok())
+            && self.bind(node, claim.peer)
+    }
+
+    /// Returns whether a third party may be right that `node` is at `address`: either this member
+    /// does not know the node, or it has evidence for the address. Otherwise the address is reported
+    /// to the operator as that of a claimant.
+    pub(crate) async fn is_plausible(&self, node: NodeId, address: &str) -> bool {
+        let Some(topology) = self.knowledge.topology() else { return true };
+        let Ok(peer) = address.parse() else { return false };
+        if topology.node(node).is_none() || self.has_evidence(&topology, node, peer).await {
+            return true;
+        }
+        self.note_claimant(node, peer);
+        false
+    }
+
+    /// Carries out `CLUSTER SET-ADDRESS` on this member and on all others that answer. It needs no
+    /// quorum, because the nodes that wait for confirmation may be the majority.
+    ///
+    /// # Errors
+    /// [`NodeError::Refused`] if the node still runs at another address, and
+    /// [`NodeError::Topology`] if there has never been such a node.
+    pub(crate) async fn confirm_everywhere(
+        &self,
+        peers: &Peers,
+        node: NodeId,
+        peer: SocketAddr,
+    ) -> Result<(), NodeError> {
+        let running_at = self.running_at(node).await;
+        if let Some(address) = running_at.filter(|address| *address != peer.to_string()) {
+            return Err(NodeError::Refused(format!(
+                "node {node} is running at {address}, so a process at {peer} can only be a copy of it. To move \
+                 the node, stop it first"
+            )));
+        }
+        self.confirm(node, peer)?;
+        let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        let request = PeerRequest::ConfirmAddress { node: node.0, peer };
+        let others = topology.nodes().filter(|it| ![self.identity.node, node].contains(&it.id));
+        // A member that misses the request learns the address from the topology.
+        join_all(others.map(|other| peers.ask(other.id, &request, PROMPT_TIMEOUT))).await;
+        Ok(())
+    }
+
+    /// Records that an operator has confirmed a new address. It takes effect only when a process
+    /// claims it, so that a mistyped address does not lock the node out.
+    ///
+    /// # Errors
+    /// [`NodeError::Topology`] if there has never been such a node.
+    pub(crate) fn confirm(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
+        let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        if node.0 == 0 || node >= topology.next_node() {
+            return Err(aryavarth_topology::Error::UnknownNode { node }.into());
+        }
+        self.state.lock().confirmed.insert(node, peer);
+        tracing::info!("an operator has confirmed {peer} as the address of node {node}");
+        Ok(())
+    }
+
+    fn note_claimant(&self, node: NodeId, peer: SocketAddr) {
+        let is_new = self.knowledge.lock().claimants.note(node, peer, Instant::now());
+        if is_new {
+            tracing::warn!(
+                "a process at {peer} claims to be node {node}, and is not accepted: it may run on a copy of the \
+                 node's directory. See `aryavarth cluster status`"
+            );
+        }
+    }
+
+    /// Returns the address at which `node` answers now, if it does.
+    async fn running_at(&self, node: NodeId) -> Option<String> {
+        if node == self.identity.node {
+            return Some(self.context.options.peer.to_string());
+        }
+        let address = self.node.roster().address(node)?;
+        let answering = self.node.hello(&address).await.ok()?;
+        (answering.node == node).then_some(address)
+    }
+
+    /// Checks the parts of a claim that a copy shares with its original, and returns the topology.
+    fn check_identity(&self, claim: Claim) -> Result<Arc<Topology>, NodeError> {
+        let node = NodeId(claim.node);
+        if claim.cluster != self.identity.cluster.0 {
+            return Err(NodeError::Later(format!("node {node} is of another cluster")));
+        }
+        let has_begun = self.state.lock().contacts.is_some();
+        let topology = self.knowledge.topology().filter(|it| has_begun && node < it.next_node());
+        let topology = topology
+            .ok_or_else(|| NodeError::Later(format!("node {node} is not known here yet")))?;
+        if topology.node(node).is_some_and(|known| known.incarnation.0 != claim.incarnation) {
+            let why = format!(
+                "the directory claims to be node {node}, but that node has another directory"
+            );
+            return Err(NodeError::Refused(why));
+        }
+        Ok(topology)
+    }
+
+    /// Returns whether something other than the claim itself places `node` at `peer`.
+    async fn has_evidence(&self, topology: &Topology, node: NodeId, peer: SocketAddr) -> bool {
+        let bound = self.node.roster().address(node);
+        let registered = topology.node(node);
+        let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
+        let contacts = {
+            let state = self.state.lock();
+            if known_addresses.contains(&Some(peer.to_string()))
+                || state.confirmed.get(&node) == Some(&peer)
+                || bound.is_some_and(|bound| state.awaited.get(&node) == Some(&bound))
+            {
+                return true;
+            }
+            state.contacts.clone().unwrap_or_default()
+        };
+        let host_name =
+            registered.and_then(|it| Address::new(it.client.host(), it.peer.port()).ok());
+        let host_name = host_name.map(|name| name.to_string());
+        self.leads_to(host_name.as_slice(), peer).await || self.leads_to(&contacts, peer).await
+    }
+
+    /// Returns whether one of these `host:port` names resolves to `peer`.
+    async fn leads_to(&self, names: &[String], peer: SocketAddr) -> bool {
+        let resolved =
+            join_all(names.iter().map(|name| resolve(&self.context.options, name))).await;
+        resolved.iter().any(|addresses| addresses.contains(&peer))
+    }
+
+    /// Binds `node` to `peer`. Returns false, and changes nothing, while the node is running at
+    /// another address.
+    fn bind(&self, node: NodeId, peer: SocketAddr) -> bool {
+        let address = peer.to_string();
+        if self.node.roster().address(node).as_ref() == Some(&address) {
+            return true;
+        }
+        let mut known = self.knowledge.lock();
+        if known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT)) {
+            return false;
+        }
+        known.claimants.forget(node);
+        drop(known);
+        tracing::info!("node {node} is accepted at its new address {address}");
+        self.node.roster().set_address(node, address);
+        let mut state = self.state.lock();
+        state.confirmed.remove(&node);
+        state.awaited.remove(&node);
+        true
+    }
+}

@@ -1,0 +1,211 @@
+//! Asks the members of a cluster to accept this process at its peer address.
+//!
+//! A directory that starts at another address than the one it has recorded either belongs to a node
+//! that has moved, or is a copy. The process cannot know which, so it asks before it opens the
+//! store. [`addresses`](crate::membership::addresses) explains how the members decide.
+//!
+//! | answers | outcome |
+//! |---|---|
+//! | a member accepts the process | it starts |
+//! | the node itself answers at its old address | the directory is marked as a copy, and the process exits |
+//! | the node was removed | the process exits |
+//! | members answer, but none has evidence | it waits, and logs the command that confirms the address |
+//! | no member answers | it starts, because the whole cluster may have moved, unless it is marked as a copy |
+//!
+//! The mark matters for copies that a supervisor restarts again and again: without it, they would
+//! start as soon as the original cluster is down for a few seconds.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aryavarth_replication::{Identity, Incarnation, Timeout};
+use aryavarth_topology::{NodeId, Topology};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+
+use crate::Start;
+use crate::error::NodeError;
+use crate::files::identity_file::IdentityFile;
+use crate::files::saved_topology;
+use crate::membership::joining;
+use crate::messages::addresses::{Claim, Verdict};
+use crate::messages::{PeerRequest, PeerResponse, decode, encode};
+use crate::options::ClusterOptions;
+
+/// The file that marks a directory whose original was found running at the same time.
+pub(crate) const COPY_MARK: &str = "cluster.copy";
+/// How long a member may take to answer a claim, including its own name lookups.
+const CLAIM_TIMEOUT: Timeout = Timeout::from_secs(5);
+/// How long the lookup of a host name may take.
+const LOOKUP_TIMEOUT: Timeout = Timeout::from_secs(2);
+/// Delay before a waiting process repeats its claim.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+impl Claim {
+    /// Returns the claim of a process that listens at `peer`, and knows `topology`.
+    pub(crate) fn of(identity: Identity, peer: SocketAddr, topology: Option<&Topology>) -> Claim {
+        let recorded = topology.and_then(|topology| topology.node(identity.node));
+        Claim {
+            cluster: identity.cluster.0,
+            node: identity.node.0,
+            incarnation: identity.incarnation.0,
+            peer,
+            has_moved: recorded
+                .is_some_and(|recorded| recorded.peer.to_string() != peer.to_string()),
+        }
+    }
+
+    /// Returns the two commands that resolve an unconfirmed claim. `member` is a client address.
+    pub(crate) fn advice(&self, member: &str) -> String {
+        let Claim { node, peer, .. } = self;
+        format!(
+            "If the node has moved, run `aryavarth cluster set-address {node} {peer} --addr {member}`. If its \
+             directory is a copy, stop the process and make a separate cluster of it with `aryavarth cluster fork`"
+        )
+    }
+}
+
+/// Returns once this process may act as the node that its directory names. That is immediate unless
+/// the directory records another peer address.
+///
+/// # Errors
+/// [`NodeError::Copied`] if the node is running elsewhere, and [`NodeError::Refused`] if it was
+/// removed from its cluster.
+pub(crate) async fn await_acceptance(
+    options: &ClusterOptions,
+    start: &Start,
+) -> Result<(), NodeError> {
+    let data_dir = &options.data_dir;
+    let identity = IdentityFile::read(data_dir)?.and_then(|file| file.identity());
+    let Some((identity, topology)) = identity.zip(saved_topology::read(data_dir)) else {
+        return Ok(());
+    };
+    let claim = Claim::of(identity, options.peer, Some(&topology));
+    if !claim.has_moved {
+        return Ok(());
+    }
+    let node = identity.node;
+    let mut logged = BTreeSet::new();
+    loop {
+        let mut targets: BTreeSet<String> =
+            topology.nodes().map(|it| it.peer.to_string()).collect();
+        let contacts = join_all(start.contacts().iter().map(|name| resolve(options, name))).await;
+        targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
+        let reason = match ask_all(options, claim, &targets).await {
+            Some(Verdict::Accepted(_)) => return data_dir.remove(COPY_MARK),
+            Some(Verdict::Removed(why)) => return Err(NodeError::Refused(why)),
+            Some(Verdict::Duplicate { running_at }) => {
+                let text = format!(
+                    "Node {node} was running at {running_at} when this copy was started.\n"
+                );
+                data_dir.replace(COPY_MARK, text.as_bytes())?;
+                let directory = data_dir.directory().to_owned();
+                return Err(NodeError::Copied { node, running_at, directory });
+            }
+            Some(Verdict::Unconfirmed { member, .. }) => {
+                format!("the cluster has not confirmed the new address. {}", claim.advice(&member))
+            }
+            None if data_dir.read(COPY_MARK)?.is_some() => format!(
+                "no member answers, and an earlier start found that the directory is a copy. To make a separate \
+                 cluster of it, stop the process and run `aryavarth cluster fork`. If the original cluster is gone \
+                 for good and the copies take its place, delete {}",
+                data_dir.directory().join(COPY_MARK).display()
+            ),
+            None => {
+                tracing::warn!(
+                    "node {node} starts at the new address {}. No member answers, so the whole cluster is assumed \
+                     to have moved",
+                    options.peer
+                );
+                return Ok(());
+            }
+        };
+        if logged.insert(reason.clone()) {
+            tracing::warn!("node {node} waits at {}: {reason}", options.peer);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Sends a claim to all addresses concurrently. Returns the first conclusive verdict,
+/// or otherwise the objection from the lowest address, so that the advice stays the same.
+async fn ask_all(
+    options: &ClusterOptions,
+    claim: Claim,
+    addresses: &BTreeSet<String>,
+) -> Option<Verdict> {
+    let ask_one = |address| async move { (address, ask(options, None, claim, address).await) };
+    let mut answers: FuturesUnordered<_> =
+        addresses.iter().map(String::as_str).map(ask_one).collect();
+    let mut objections = Vec::new();
+    while let Some((address, verdict)) = answers.next().await {
+        match verdict {
+            Some(objection @ Verdict::Unconfirmed { .. }) => objections.push((address, objection)),
+            Some(verdict) => return Some(verdict),
+            None => {}
+        }
+    }
+    objections.into_iter().min_by_key(|(address, _)| *address).map(|(_, objection)| objection)
+}
+
+/// Sends a claim to the process at `address`. Returns `None` unless a member of the same cluster
+/// answers. If that member knows the node at another address, the process there is asked too, because
+/// only its answer proves that two processes claim to be the same node.
+///
+/// `running_as` is the id of this node if it has started.
+pub(crate) async fn ask(
+    options: &ClusterOptions,
+    running_as: Option<NodeId>,
+    claim: Claim,
+    address: &str,
+) -> Option<Verdict> {
+    let verdict = send(options, running_as, claim, address).await?;
+    if let Verdict::Unconfirmed { registered: Some(registered), .. } = &verdict
+        && let duplicate @ Some(Verdict::Duplicate { .. }) =
+            send(options, running_as, claim, registered).await
+    {
+        return duplicate;
+    }
+    Some(verdict)
+}
+
+async fn send(
+    options: &ClusterOptions,
+    running_as: Option<NodeId>,
+    claim: Claim,
+    address: &str,
+) -> Option<Verdict> {
+    if address == claim.peer.to_string() {
+        return None;
+    }
+    let request = encode(&PeerRequest::Claim(claim));
+    let sent =
+        joining::say_as(options, running_as, Incarnation(claim.incarnation), address, request);
+    let answer = tokio::time::timeout(options.timing.of(CLAIM_TIMEOUT), sent).await.ok()?.ok()?;
+    match decode(&answer)? {
+        // A proxy or a service in the `join` setting may lead back to this process.
+        PeerResponse::Verdict(Verdict::Duplicate { running_at })
+            if running_at == claim.peer.to_string() =>
+        {
+            None
+        }
+        PeerResponse::Verdict(verdict) => Some(verdict),
+        _ => None,
+    }
+}
+
+/// Returns the addresses to which a `host:port` name resolves, and none if the lookup fails. A name
+/// may have several, as that of a headless Kubernetes service does.
+pub(crate) async fn resolve(options: &ClusterOptions, name: &str) -> Vec<SocketAddr> {
+    #[cfg(feature = "simulated-cluster")]
+    if options.simulated.is_some() {
+        return name.parse().into_iter().collect();
+    }
+    let lookup = tokio::net::lookup_host(name);
+    match tokio::time::timeout(options.timing.of(LOOKUP_TIMEOUT), lookup).await {
+        Ok(Ok(addresses)) => addresses.collect(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}

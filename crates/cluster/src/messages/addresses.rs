@@ -1,0 +1,39 @@
+//! The request with which a process asks to be accepted at a peer address, and the answers to it.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// The statement of a process that it is a certain node, and listens at a certain address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub cluster: u64,
+    pub node: u64,
+    pub incarnation: u64,
+    pub peer: SocketAddr,
+    /// Whether the directory of the process records another address for the node.
+    pub has_moved: bool,
+}
+
+/// The decision of a member on a [`Claim`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// The member accepts the process as the node. It states its own identity in return, because
+    /// it may have moved as well.
+    Accepted(Claim),
+    /// The member has no evidence that the process is the node, or still receives heartbeats from
+    /// another address.
+    Unconfirmed {
+        /// The peer address that the member has for the node, unless the node was removed.
+        registered: Option<String>,
+        /// The client address of the member, at which an operator can confirm the claim.
+        member: String,
+    },
+    /// The member is itself the node that the process claims to be.
+    Duplicate {
+        /// The peer address of the member.
+        running_at: String,
+    },
+    /// The node was removed from the cluster. The text says what to do with its directory.
+    Removed(String),
+}
