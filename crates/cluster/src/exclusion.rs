@@ -122,6 +122,13 @@ pub(crate) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
     changes
 }
 
+/// Returns the changes that remove all traces of recoveries from the topology of a fork, which must
+/// neither contact the lost nodes of the original cluster nor continue its backups.
+pub(crate) fn changes_of_fork() -> [Change; 3] {
+    [SETTING, ADDRESSES_SETTING, BACKUP_HISTORY_SETTING]
+        .map(|name| Change::SetSetting { name: name.to_owned(), value: None })
+}
+
 pub(crate) fn digest(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

@@ -71,6 +71,7 @@ pub use messages::{AdminRequest, CLIENT_REQUESTS, SearchState, reason_to_retry, 
 pub use node::{ClusterNode, recover, runtime};
 pub use options::{ClusterOptions, Policy};
 pub use recovery::Recovery;
+pub use recovery::fork::{Fork, ForkedNode, fork};
 pub use repair::replacement::{is_being_replaced, open_or_replace};
 pub use sentinel_addresses::SentinelAddresses;
 pub use slots::Slots;

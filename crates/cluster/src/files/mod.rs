@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `identity_file.rs` | `cluster.toml`: which node a directory belongs to |
 //! | `saved_topology.rs` | `cluster.topology`: where the other nodes were last |
+//! | `unfinished_fork.rs` | `cluster.fork`: keeps a node from starting while its directory is being forked |
 //! | `version_file.rs` | `cluster.version`: keeps older releases out of a directory |
 
 pub(crate) mod identity_file;
 pub(crate) mod saved_topology;
+pub(crate) mod unfinished_fork;
 pub(crate) mod version_file;

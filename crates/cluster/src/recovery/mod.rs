@@ -12,6 +12,7 @@
 //! | `survivor.rs` | what each node reports and does |
 //! | `fencing.rs` | ends lost nodes that were only cut off |
 //! | `readmission.rs` | makes removed nodes members again, with their copies |
+//! | `fork.rs` | applies the same steps to stopped copies of directories, which become a new cluster |
 //! | `service.rs` | the parts of a member that take part in a recovery |
 //!
 //! # Invariants
@@ -21,6 +22,7 @@
 //! - A shard is emptied, or continues from an inconsistent replica, only if the confirmed plan says so.
 
 pub(crate) mod fencing;
+pub(crate) mod fork;
 mod plan;
 mod readmission;
 pub(crate) mod service;

@@ -22,6 +22,15 @@ pub(super) enum Source {
     Nothing,
 }
 
+/// The groups that a plan restarts from a single replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Those that have lost their majority, as in a recovery.
+    WithoutMajority,
+    /// All groups, as in a fork.
+    All,
+}
+
 pub(super) struct Plan {
     survivors: Survivors,
     /// Includes shards that the topology does not know yet.
@@ -33,7 +42,16 @@ pub(super) struct Plan {
 impl Plan {
     /// # Errors
     /// [`NodeError::Later`] while a group with a majority has yet to apply a split.
-    pub fn new(mut shards: ShardMap, survivors: Survivors) -> Result<Plan, NodeError> {
+    pub fn new(shards: ShardMap, survivors: Survivors) -> Result<Plan, NodeError> {
+        Plan::of_groups(shards, survivors, Scope::WithoutMajority)
+    }
+
+    /// Chooses a source for the groups in `scope`.
+    pub fn of_groups(
+        mut shards: ShardMap,
+        survivors: Survivors,
+        scope: Scope,
+    ) -> Result<Plan, NodeError> {
         let possible = 1..=shards.most().get();
         for (shard, replica) in survivors.values().flat_map(|survivor| &survivor.replicas) {
             let known = replica.split_off.iter().chain([shard]).filter(|it| possible.contains(it));
@@ -42,7 +60,11 @@ impl Plan {
         let mut plan = Plan { survivors, shards, groups: BTreeMap::new() };
         for ShardId(shard) in shards.groups() {
             let choice = match plan.newest(shard).zip(plan.best(shard)) {
-                Some(((_, newest), _)) if plan.has_majority(shard, newest) => continue,
+                Some(((_, newest), _))
+                    if scope == Scope::WithoutMajority && plan.has_majority(shard, newest) =>
+                {
+                    continue;
+                }
                 Some((_, (node, _))) => (node, Source::Replica),
                 None => plan.without_replica(shard).ok_or_else(|| {
                     NodeError::Later(format!("shard {shard} is still being split off"))

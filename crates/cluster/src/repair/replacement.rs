@@ -29,7 +29,7 @@ use crate::Start;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::files::identity_file::{FILE, IdentityFile, Phase, StoreContent};
-use crate::files::{saved_topology, version_file};
+use crate::files::{saved_topology, unfinished_fork, version_file};
 use crate::knowledge::redundancy::{alone, only_replica};
 use crate::membership::claims;
 use crate::membership::joining::{self, asked};
@@ -53,6 +53,7 @@ pub async fn open_or_replace(
     start: &Start,
 ) -> Result<KvStore, NodeError> {
     version_file::check_directory(options)?;
+    unfinished_fork::refuse(&options.data_dir)?;
     claims::await_acceptance(options, start).await?;
     // Nothing may expire by the clock of this host alone.
     let store = store.timekeeper(Timekeeper::Cluster);

@@ -194,6 +194,12 @@ impl Topology {
         self.cluster
     }
 
+    /// Returns the same topology as that of another cluster.
+    #[must_use]
+    pub fn with_cluster(self, cluster: ClusterId) -> Topology {
+        Topology { cluster, ..self }
+    }
+
     pub fn shards(&self) -> ShardMap {
         self.shards
     }

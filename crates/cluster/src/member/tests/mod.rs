@@ -2,6 +2,7 @@
 
 mod assessment;
 mod copies;
+mod forks;
 mod founding;
 mod growth;
 mod harness;

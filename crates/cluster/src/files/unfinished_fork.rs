@@ -1,0 +1,39 @@
+//! The file `cluster.fork`, which exists while `aryavarth cluster fork` rewrites a directory.
+//!
+//! A fork changes several directories, and cannot do so atomically. The file keeps a node from
+//! starting on a half-rewritten directory. It contains the id of the original cluster, so that the
+//! repeated command recognizes directories that already have the new id.
+
+use aryavarth_topology::ClusterId;
+
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+
+const FILE: &str = "cluster.fork";
+
+/// Returns the id of the original cluster if a fork of this directory was interrupted.
+pub(crate) fn origin(data_dir: &DataDir) -> Result<Option<ClusterId>, NodeError> {
+    let parse = |bytes: Vec<u8>| u64::from_str_radix(str::from_utf8(&bytes).ok()?, 16).ok();
+    Ok(data_dir.read(FILE)?.and_then(parse).map(ClusterId))
+}
+
+/// Marks the directory as being forked from the cluster `origin`.
+pub(crate) fn begin(data_dir: &DataDir, origin: ClusterId) -> Result<(), NodeError> {
+    data_dir.replace(FILE, origin.to_string().as_bytes())
+}
+
+/// Removes the mark, so that a node can start on the directory.
+pub(crate) fn finish(data_dir: &DataDir) -> Result<(), NodeError> {
+    data_dir.remove(FILE)
+}
+
+/// Fails with [`NodeError::NotNow`] if a fork of this directory was interrupted.
+pub(crate) fn refuse(data_dir: &DataDir) -> Result<(), NodeError> {
+    match data_dir.read(FILE)? {
+        None => Ok(()),
+        Some(_) => Err(NodeError::NotNow {
+            directory: data_dir.directory().to_owned(),
+            detail: "`aryavarth cluster fork` was interrupted: run it again with the same directories",
+        }),
+    }
+}

@@ -1,0 +1,185 @@
+//! Snapshots of directories become a new cluster that is independent of the original.
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_topology::{ReplicationFactor, ShardId, Sharding};
+
+use super::harness::{Boot, Place, await_stable, found, listed, replicated, write};
+use super::lives::{all, three};
+use super::world::World;
+use crate::{DataDir, Fork, NodeError, Start, fork};
+
+fn fork_all(places: &[Place]) -> Result<Fork, NodeError> {
+    let data_dirs: Vec<DataDir> = places.iter().map(Place::data_dir).collect();
+    fork(&data_dirs, &places[0].store_options())
+}
+
+fn boot_all(places: &mut [Place]) {
+    let start = listed(places);
+    for place in places {
+        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+    }
+}
+
+/// The keys of the tests. They are spread over all shards.
+fn keys() -> impl Iterator<Item = String> {
+    (0..12).map(|number| format!("key-{number}"))
+}
+
+fn write_keys(places: &[Place], value: &str) {
+    keys().for_each(|key| write(&all(places), &key, value));
+}
+
+fn await_keys(places: &[Place], value: &str) {
+    keys().for_each(|key| replicated(&all(places), &key, value));
+}
+
+/// Takes a snapshot of one running node after the other, with writes and an election in between. The
+/// keys have the value `newest` in the last snapshot only.
+fn staggered_snapshots<'w>(places: &mut [Place<'w>]) -> Vec<Place<'w>> {
+    let mut snapshots = Vec::new();
+    for index in 0..places.len() {
+        let value = if index + 1 == places.len() { "newest" } else { "outdated" };
+        write_keys(places, value);
+        await_keys(places, value);
+        places[0].world.sleep(2);
+        snapshots.push(places[index].copy());
+        places[index].stop();
+        places[index].start(Start::Resume).unwrap();
+    }
+    snapshots
+}
+
+#[test]
+fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_data() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
+    let mut snapshots = staggered_snapshots(&mut places);
+    // One of them has been started by mistake.
+    snapshots[0].boot(Start::Resume).unwrap_err();
+    let forked = fork_all(&snapshots).unwrap();
+    assert_eq!(forked.origin, places[0].running().topology().cluster());
+    assert_ne!(forked.topology.cluster(), forked.origin);
+    // The two outdated snapshots are a majority, but must not serve without the third.
+    let start = listed(&snapshots);
+    for outdated in &mut snapshots[..2] {
+        assert_eq!(outdated.boot(start.clone()).unwrap(), Boot::Runs);
+    }
+    world.sleep(10);
+    let leads_data = |place: &Place| (1..=3).any(|it| place.running().leads(ShardId(it)));
+    assert!(!snapshots[..2].iter().any(leads_data));
+    assert_eq!(snapshots[2].boot(start).unwrap(), Boot::Runs);
+    await_stable(&all(&snapshots), 3, 3);
+    await_keys(&snapshots, "newest");
+    write_keys(&snapshots, "staging");
+    await_keys(&snapshots, "staging");
+    await_stable(&all(&places), 3, 3);
+    await_keys(&places, "newest");
+}
+
+#[test]
+fn one_snapshot_is_enough_if_it_has_all_shards() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three(&world);
+    write_keys(&places, "1");
+    await_keys(&places, "1");
+    let mut forked = vec![places[1].copy()];
+    fork_all(&forked).unwrap();
+    boot_all(&mut forked);
+    for _ in 0..2 {
+        let mut added = Place::new(&world);
+        added.join(&forked[0]);
+        forked.push(added);
+    }
+    await_stable(&all(&forked), 3, 3);
+    await_keys(&forked, "1");
+}
+
+#[test]
+fn snapshots_from_before_and_after_splits_keep_all_keys() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = vec![Place::new(&world)];
+    let growing = Start::Found { shards: Sharding::DEFAULT, factor: ReplicationFactor::Three };
+    places[0].start(growing).unwrap();
+    write_keys(&places, "before");
+    let mut snapshots = vec![places[0].copy()];
+    for host in 2..=5 {
+        // The number of shards follows the number of hosts.
+        let mut added = Place::new(&world);
+        added.peer.set_ip([127, 0, 0, host].into());
+        added.join(&places[0]);
+        places.push(added);
+    }
+    world.eventually("a shard is split off", || {
+        (places[0].running().topology().groups().len() > 2).then_some(())
+    });
+    world.sleep(60);
+    write_keys(&places, "after");
+    await_keys(&places, "after");
+    snapshots.extend(places[1..].iter().map(Place::copy));
+    fork_all(&snapshots).unwrap();
+    boot_all(&mut snapshots);
+    world.sleep(60);
+    await_keys(&snapshots, "after");
+    write_keys(&snapshots, "staging");
+    await_keys(&snapshots, "staging");
+}
+
+#[test]
+fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_belong_together() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = vec![Place::new(&world), Place::new(&world)];
+    places[0].start(found()).unwrap();
+    let (first, second) = places.split_at_mut(1);
+    second[0].join(&first[0]);
+    // Two nodes hold each shard once.
+    await_stable(&all(&places), 1, 1);
+    let mut other = Place::new(&world);
+    other.start(found()).unwrap();
+    for (mut snapshots, why) in [
+        (vec![places[1].copy()], "has a complete copy of shard"),
+        (vec![places[0].copy(), places[0].copy()], "both belong to node 1"),
+        (vec![places[1].copy(), other.copy()], "belong to different clusters"),
+        (vec![places[0].copy(), Place::new(&world)], "no cluster.toml"),
+    ] {
+        let refused = fork_all(&snapshots).unwrap_err().to_string();
+        assert!(refused.contains(why), "{refused}");
+        // The directory is still a copy of a running node.
+        assert!(matches!(snapshots[0].boot(Start::Resume), Err(NodeError::Copied { .. })));
+    }
+    let running = fork_all(&places);
+    assert!(
+        matches!(running, Err(NodeError::Store(aryavarth::Error::Locked { .. }))),
+        "{running:?}"
+    );
+}
+
+#[test]
+fn an_interrupted_fork_is_completed_by_repeating_it() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
+    let snapshots = staggered_snapshots(&mut places);
+    drop(places);
+    let copies = || snapshots.iter().map(Place::copy).collect::<Vec<_>>();
+    let complete = copies();
+    fork_all(&complete).unwrap();
+    for (victim, calls) in complete.iter().map(|place| place.disk.calls()).enumerate() {
+        // The last calls rewrite the directory. The others only open its store.
+        for call in (calls.saturating_sub(60)..calls).step_by(7) {
+            let mut interrupted = copies();
+            interrupted[victim].disk.crash_at(call);
+            let _ = fork_all(&interrupted);
+            for place in &mut interrupted {
+                place.disk = world.adopt_disk(place.disk.crashed_image(CrashPlan::LoseUnsynced));
+            }
+            fork_all(&interrupted).unwrap_or_else(|error| panic!("{victim}, call {call}: {error}"));
+            boot_all(&mut interrupted);
+            await_stable(&all(&interrupted), 3, 3);
+            await_keys(&interrupted, "newest");
+        }
+    }
+}

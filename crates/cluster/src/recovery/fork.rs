@@ -1,0 +1,367 @@
+//! `aryavarth cluster fork`: turns copies of the directories of a cluster into a new cluster.
+//!
+//! Volume snapshots cannot simply be started, for two reasons. They carry the id of their cluster,
+//! so they would compete with the original nodes and write into the same backup history. They are
+//! also never taken at the same instant, so the older ones have forgotten votes and entries that the
+//! newer ones rely on, which Raft does not tolerate.
+//!
+//! A fork solves both problems offline, with the steps of a [recovery](super). For each group it
+//! chooses the most advanced replica, makes that replica the only voter, and discards the others. It
+//! then gives all directories a new cluster id. When the nodes start, the reconciler copies each
+//! group to the other nodes again. No data is copied by the fork itself, so it takes about as long
+//! as opening the stores.
+//!
+//! Each shard is consistent as of the snapshot from which it continues. Different shards may
+//! continue from snapshots of different times.
+//!
+//! # Invariants
+//! - Nothing is changed unless every shard has a consistent replica in one of the directories.
+//! - No node starts on a directory that is only partly rewritten, and repeating the command with the
+//!   same directories completes an interrupted fork.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aryavarth::{Create, KvStore, Options, Timekeeper, WriteBatch};
+use aryavarth_replication::engine::forced::{self, Restart};
+use aryavarth_replication::{EngineStore, EntryId, NodeStore};
+use aryavarth_topology::{
+    Change, ClusterId, ClusterVersion, META_GROUP, Mode, NodeId, NodeState, ShardId, Sharding,
+    Topology,
+};
+
+use super::plan::{Plan, Scope, Source, Survivors};
+use super::survivor::replica_of;
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::{saved_topology, unfinished_fork};
+use crate::membership::claims::COPY_MARK;
+use crate::messages::recovery::Survivor;
+use crate::meta_group::stored_topology;
+use crate::repair::replacement;
+use crate::shards::splitting;
+use crate::slots::Slots;
+use crate::{exclusion, reserved};
+
+/// The cluster that [`fork`] has created.
+#[derive(Clone, Debug)]
+pub struct Fork {
+    /// The id of the cluster from which the directories were copied.
+    pub origin: ClusterId,
+    /// The topology of the new cluster.
+    pub topology: Topology,
+    pub nodes: Vec<ForkedNode>,
+}
+
+/// A node of a cluster that [`fork`] has created.
+#[derive(Clone, Debug)]
+pub struct ForkedNode {
+    pub node: NodeId,
+    pub directory: PathBuf,
+    /// The shards whose data is taken from this directory.
+    pub shards: Vec<ShardId>,
+}
+
+/// The open directory of one node.
+struct Directory {
+    data_dir: DataDir,
+    identity_file: IdentityFile,
+    cluster: ClusterId,
+    node: NodeId,
+    sharding: Sharding,
+    /// The id of the original cluster. It differs from `cluster` only after an interrupted fork.
+    origin: ClusterId,
+    store: KvStore,
+    groups: EngineStore,
+}
+
+type Directories = BTreeMap<NodeId, Directory>;
+
+/// Rewrites the directories of stopped nodes, so that they form a new cluster that shares nothing
+/// but its data, users and settings with the original. `options` are used to open the stores.
+///
+/// # Errors
+/// [`NodeError::Refused`] if the directories do not belong together or lack a shard, and
+/// [`NodeError::Store`] if a store is in use. Nothing has changed in these cases.
+pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError> {
+    let directories = open_all(data_dirs, options)?;
+    let origin = common_origin(&directories)?;
+    let topology = newest_topology(&directories)?;
+    ClusterVersion::NEWEST.check_runs_in(topology.version())?;
+    let plan = choose_replicas(&directories, &topology)?;
+    check_complete(&directories, &topology, &plan)?;
+
+    for directory in directories.values() {
+        unfinished_fork::begin(&directory.data_dir, origin)?;
+    }
+    let plan = apply_logs(&directories, &topology, plan)?;
+    let cluster = ClusterId(data_dirs[0].draw());
+    let topology = forked_topology(&directories, &plan)?.with_cluster(cluster);
+    restart_groups(&directories, &topology, &plan)?;
+    let nodes = directories.values().map(|directory| directory.join(&topology, &plan));
+    let nodes = nodes.collect::<Result<_, _>>()?;
+    for directory in directories.into_values() {
+        directory.store.close()?;
+        unfinished_fork::finish(&directory.data_dir)?;
+    }
+    Ok(Fork { origin, topology, nodes })
+}
+
+fn refusal(why: &str) -> NodeError {
+    NodeError::Refused(format!("{why}; nothing was changed"))
+}
+
+fn open_all(data_dirs: &[DataDir], options: &Options) -> Result<Directories, NodeError> {
+    let mut directories = Directories::new();
+    for data_dir in data_dirs {
+        let directory = Directory::open(data_dir, options)?;
+        let node = directory.node;
+        if let Some(other) = directories.insert(node, directory) {
+            return Err(refusal(&format!(
+                "{} and {} both belong to node {node}: name only the newer one",
+                other.name(),
+                data_dir.directory().display()
+            )));
+        }
+    }
+    Ok(directories)
+}
+
+/// Returns the id of the cluster to which all directories belong.
+fn common_origin(directories: &Directories) -> Result<ClusterId, NodeError> {
+    let first = directories.values().next().ok_or_else(|| refusal("no directory was named"))?;
+    // This also covers a fork that was interrupted while it removed its marks.
+    if directories.values().all(|other| other.cluster == first.cluster) {
+        return Ok(first.cluster);
+    }
+    match directories.values().find(|other| other.origin != first.origin) {
+        None => Ok(first.origin),
+        Some(other) => Err(refusal(&format!(
+            "{} and {} belong to different clusters",
+            first.name(),
+            other.name()
+        ))),
+    }
+}
+
+/// Returns the newest topology that any of the directories knows.
+fn newest_topology(directories: &Directories) -> Result<Topology, NodeError> {
+    let known = directories.values().flat_map(|directory| {
+        // A saved topology may be left over from an earlier cluster.
+        let is_own = |it: &Topology| [directory.cluster, directory.origin].contains(&it.cluster());
+        let saved = saved_topology::read(&directory.data_dir).filter(is_own);
+        [stored_topology(&directory.store).ok().flatten(), saved]
+    });
+    let newest = known.flatten().max_by_key(Topology::epoch);
+    newest.ok_or_else(|| refusal("none of the directories records the nodes of its cluster"))
+}
+
+/// Chooses the replica from which each group continues.
+fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Plan, NodeError> {
+    let mut survivors = Survivors::new();
+    for (node, directory) in directories {
+        let mut survivor = Survivor::default();
+        for shard in directory.groups.shards() {
+            survivor.replicas.insert(shard.0, replica_of(&directory.groups, shard)?);
+        }
+        survivors.insert(node.0, survivor);
+    }
+    Plan::of_groups(topology.shards(), survivors, Scope::All)
+}
+
+/// Fails unless all directories belong to members, and each shard has a usable replica among them.
+fn check_complete(
+    directories: &Directories,
+    topology: &Topology,
+    plan: &Plan,
+) -> Result<(), NodeError> {
+    let is_member = |node| topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
+    if let Some(removed) = directories.values().find(|directory| !is_member(directory.node)) {
+        return Err(refusal(&format!(
+            "{} belongs to node {}, which was removed from its cluster: leave it out",
+            removed.name(),
+            removed.node
+        )));
+    }
+    let inconsistent = plan.inconsistent();
+    for (&shard, &(_, source)) in plan.groups.iter().filter(|(shard, _)| **shard != META_GROUP.0) {
+        let voters = topology.replicas(ShardId(shard)).map(|group| &group.voters);
+        // The replica on a node that has left the group may be arbitrarily old.
+        let has_voter =
+            voters.is_none_or(|it| it.iter().any(|voter| directories.contains_key(voter)));
+        if source != Source::Replica || !has_voter || inconsistent.contains(&shard) {
+            let missing = match topology.mode() {
+                Mode::Replicated => "the data".to_owned(),
+                Mode::Sharded => format!("shard {shard}"),
+            };
+            let holders: Vec<String> =
+                voters.into_iter().flatten().map(NodeId::to_string).collect();
+            return Err(refusal(&format!(
+                "none of the directories has a complete copy of {missing}: add a current snapshot of one of the \
+                 nodes {}",
+                holders.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Applies the whole log of each chosen replica, because any of its entries may have been
+/// acknowledged. Returns the final plan, which includes the shards that these entries split off.
+fn apply_logs(
+    directories: &Directories,
+    topology: &Topology,
+    mut plan: Plan,
+) -> Result<Plan, NodeError> {
+    loop {
+        for (&shard, &(node, source)) in &plan.groups {
+            if source == Source::Replica {
+                forced::apply_all(&directories[&NodeId(node)].groups, ShardId(shard))?;
+            }
+        }
+        let next = choose_replicas(directories, topology)?;
+        if next.groups == plan.groups {
+            return Ok(next);
+        }
+        plan = next;
+    }
+}
+
+/// Returns the newest topology, reduced to the given nodes and with a single voter for each group.
+fn forked_topology(directories: &Directories, plan: &Plan) -> Result<Topology, NodeError> {
+    let mut topology = newest_topology(directories)?;
+    let mut changes = Vec::from(exclusion::changes_of_fork());
+    for (shard, group) in topology.groups() {
+        changes.extend(group.running.clone().map(|step| Change::AbortMove { shard, step }));
+        changes.push(Change::PinLeader { shard, leader: None });
+    }
+    let mut previous = META_GROUP;
+    for (&shard, &(node, _)) in &plan.groups {
+        let shard = ShardId(shard);
+        if topology.replicas(shard).is_none() {
+            changes.push(Change::Split { shard: previous, into: shard });
+        }
+        changes.push(Change::AdoptVoters { shard, voters: [NodeId(node)].into() });
+        previous = shard;
+    }
+    let (kept, left_out): (Vec<NodeId>, Vec<NodeId>) =
+        topology.nodes().map(|node| node.id).partition(|node| directories.contains_key(node));
+    for node in left_out {
+        changes.push(Change::SetNodeState { node, state: NodeState::Gone });
+        changes.push(Change::RemoveNode { node });
+    }
+    for node in kept {
+        changes.push(Change::SetNodeState { node, state: NodeState::Active });
+        changes.push(Change::forget_leaving(node));
+        changes.push(Change::note_corruption(node, None));
+    }
+    for change in &changes {
+        topology.apply(change)?;
+    }
+    Ok(topology)
+}
+
+/// Makes each chosen replica the only member of its group. The meta group gets the new topology.
+fn restart_groups(
+    directories: &Directories,
+    topology: &Topology,
+    plan: &Plan,
+) -> Result<(), NodeError> {
+    for (node, order) in plan.orders() {
+        let node = NodeId(node);
+        let groups = &directories[&node].groups;
+        let shard = ShardId(order.shard);
+        let mut effects = WriteBatch::new();
+        if shard == META_GROUP {
+            // In a large cluster, none of the given nodes may have a replica of the meta group yet.
+            groups.log(shard)?;
+            effects.set(reserved::TOPOLOGY, topology.encode());
+        }
+        let address = topology.node(node).map(|node| node.peer.to_string()).unwrap_or_default();
+        let restart = Restart {
+            shard,
+            base: EntryId::new(order.base.0, order.base.1),
+            member: (node, address),
+            later: order.later.into_iter().map(ShardId).collect(),
+            // Every shard has a replica of its own, so no group waits for a node that never answers.
+            heirs: BTreeSet::new(),
+            lost: topology.next_node(),
+            effects,
+        };
+        restart.write(groups)?;
+    }
+    Ok(())
+}
+
+impl Directory {
+    fn open(data_dir: &DataDir, options: &Options) -> Result<Directory, NodeError> {
+        let name = data_dir.directory().display();
+        let Some(identity_file) = IdentityFile::read(data_dir)? else {
+            return Err(refusal(&format!(
+                "{name} is not the directory of a node, because it has no cluster.toml"
+            )));
+        };
+        // A snapshot that was started by mistake may have been taken for a rolled-back disk. Its
+        // store is intact until the cluster has agreed to replace it.
+        let identity_file = replacement::former(identity_file).unwrap_or(identity_file);
+        let Phase::Member { cluster, node, shards: sharding, replicas } = identity_file.phase
+        else {
+            return Err(refusal(&format!("{name} has not joined a cluster yet: leave it out")));
+        };
+        if replicas == StoreContent::Corrupt {
+            return Err(refusal(&format!("{name} has a corrupt store: leave it out")));
+        }
+        let options = options.clone().disk(Arc::clone(data_dir.disk())).create(Create::Never);
+        // No key may expire by the clock of the machine that runs the fork.
+        let store =
+            KvStore::open_with(data_dir.directory(), options.timekeeper(Timekeeper::Cluster))?;
+        let slots = Arc::<Slots>::default();
+        slots.set_sharding(sharding);
+        let groups = reserved::store_of_groups(store.clone(), &slots);
+        Ok(Directory {
+            groups: splitting::follow_splits(groups, &slots, sharding, &Arc::default())?,
+            origin: unfinished_fork::origin(data_dir)?.unwrap_or(cluster),
+            data_dir: data_dir.clone(),
+            identity_file,
+            cluster,
+            node,
+            sharding,
+            store,
+        })
+    }
+
+    fn name(&self) -> std::path::Display<'_> {
+        self.data_dir.directory().display()
+    }
+
+    /// Makes the directory a node of the new cluster. The replicas that were not chosen are
+    /// discarded, because two of them could otherwise elect a leader of their own. The node deletes
+    /// their keys after it has started.
+    fn join(&self, topology: &Topology, plan: &Plan) -> Result<ForkedNode, NodeError> {
+        let mut shards = Vec::new();
+        for shard in self.groups.shards() {
+            if plan.groups.get(&shard.0).is_none_or(|(node, _)| *node != self.node.0) {
+                self.groups.log(shard)?.forget()?;
+            } else if shard != META_GROUP {
+                shards.push(shard);
+            }
+        }
+        self.groups.sync()?;
+        let replicas = match self.store.is_replicated() {
+            true => StoreContent::Replicas,
+            false => StoreContent::Nothing,
+        };
+        let phase = Phase::Member {
+            cluster: topology.cluster(),
+            node: self.node,
+            shards: self.sharding,
+            replicas,
+        };
+        IdentityFile { phase, ..self.identity_file }.write(&self.data_dir)?;
+        saved_topology::try_write(&self.data_dir, topology)?;
+        self.data_dir.remove(COPY_MARK)?;
+        Ok(ForkedNode { node: self.node, directory: self.data_dir.directory().to_owned(), shards })
+    }
+}
