@@ -162,6 +162,11 @@ Examples:
   printf 'SET a 1\\nGET a\\n' | aryavarth cli
   aryavarth --json cli -3 HELLO 3";
 
+pub const CLUSTER_FORK: &str = "\
+Examples:
+  aryavarth cluster fork /mnt/snapshot
+  aryavarth cluster fork /mnt/snapshot-1 /mnt/snapshot-2 /mnt/snapshot-3";
+
 pub const CLUSTER_START: &str = "\
 Examples:
   aryavarth cluster start --nodes 3 --dir /tmp/c

@@ -44,6 +44,8 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 #[path = "main/archive.rs"]
 mod archive;
+#[path = "main/fork.rs"]
+mod fork;
 #[cfg(feature = "simulation")]
 #[path = "main/planted_panic.rs"]
 mod planted_panic;
@@ -61,6 +63,9 @@ fn main() -> ExitCode {
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == archive::WORD) {
         return archive::main();
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == fork::WORD) {
+        return fork::main();
     }
     let (arguments, style) = match read_arguments() {
         Ok(read) => read,

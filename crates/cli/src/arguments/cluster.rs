@@ -1,5 +1,6 @@
 //! Arguments of `aryavarth cluster`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,6 +36,12 @@ pub enum ClusterCommand {
     /// Let shards that have lost their majority for good continue from a survivor; shows what may be
     /// lost, and changes nothing without --confirm
     Recover(Recover),
+    /// Confirm that a stopped node has moved to another peer address, and is not a copy
+    SetAddress(SetAddress),
+    /// Turn copies or snapshots of the directories of a cluster into a new, independent cluster;
+    /// rewrites the directories in place
+    #[command(after_help = examples::CLUSTER_FORK)]
+    Fork(Fork),
     /// Spread the leaders over the nodes again, and cancel transfers
     Rebalance,
     /// Make a node the leader: of one shard, or of all shards of which it has a replica
@@ -132,6 +139,23 @@ pub struct Recover {
     /// Execute the plan that was shown with this code
     #[arg(long, value_name = "CODE")]
     pub confirm: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct SetAddress {
+    /// The id of the node, as `cluster status` shows it
+    pub node: u64,
+    /// Its new address for other nodes, as in its --peer-addr
+    #[arg(value_name = "IP:PORT")]
+    pub peer: SocketAddr,
+}
+
+#[derive(Debug, Args)]
+pub struct Fork {
+    /// The copies, all in one command; no server may be running on them. One copy is enough for a
+    /// replicated server
+    #[arg(required = true, value_name = "DIRECTORY")]
+    pub directories: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]

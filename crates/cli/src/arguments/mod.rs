@@ -31,8 +31,8 @@ use crate::units::{parse_durability, parse_size, parse_span};
 
 pub use changes::Changes;
 pub use cluster::{
-    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Init, Recover, Remove, Start, Status,
-    Transfer,
+    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Fork, Init, Recover, Remove, SetAddress,
+    Start, Status, Transfer,
 };
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};
 pub use migrate::{Finish, Migrate, MigrateCommand};

@@ -21,13 +21,15 @@ const BACKUPS: &str = "backups";
 pub(super) const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
-const OWN: [&str; 14] = [
+const OWN: [&str; 16] = [
     SEGMENTS,
     "logs",
     NODE_FILE,
     "cluster.topology",
     "cluster.marks",
     "cluster.lost",
+    "cluster.copy",
+    "cluster.fork",
     "cluster.differences",
     "cluster.version",
     HANDOVER,

@@ -26,6 +26,7 @@ const AUDITED: &[&str] = &[
     "cluster|remove",
     "cluster|repair",
     "cluster|replication-factor",
+    "cluster|set-address",
     "cluster|transfer",
     "cluster|undrain",
     "config|cluster-set",

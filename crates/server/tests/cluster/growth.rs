@@ -63,14 +63,17 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn a_node_restarts_at_another_address() {
+fn a_node_restarts_at_another_address_once_that_is_confirmed() {
     let mut cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Short).begun();
+    let id = cluster.id(1).to_string();
     cluster.kill(1);
     write_some(&cluster, 0, 10);
     let elsewhere = TestCluster::plan(1, 1);
     let mut serve = cluster.serve(&cluster.store(1), elsewhere.address(0), elsewhere.peer(0));
     let _moved =
         Process::spawn(&mut serve, &Log(cluster.store(1).with_extension("moved"))).unwrap();
+    let (code, said) = cluster.operate(0, &["set-address", &id, elsewhere.peer(0)]);
+    assert_eq!(code, Some(0), "{said}");
     cluster.await_status(0, "the node is not found at its new address", |status| {
         let mut nodes = status["nodes"].as_array().unwrap().iter();
         status["state"] == "ok" && nodes.any(|node| node["peer"] == elsewhere.peer(0))

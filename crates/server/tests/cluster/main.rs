@@ -20,6 +20,7 @@ mod channels;
 mod client_libraries;
 mod cluster_wide;
 mod command_line;
+mod copied_directories;
 mod corrupt_disks;
 #[path = "../support/cost_table.rs"]
 mod cost_table;

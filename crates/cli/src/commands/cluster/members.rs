@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::connect;
 use super::report::look;
-use crate::arguments::{Add, Chosen, Drain, Factor, Init, Recover, Remove, Transfer};
+use crate::arguments::{Add, Chosen, Drain, Factor, Init, Recover, Remove, SetAddress, Transfer};
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
@@ -180,6 +180,22 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
     };
     let result = json!({"plan": plan, "code": code, "done": code.is_none()});
     output.result(&result, &format!("{}\n\n{advice}", plan.join("\n")))
+}
+
+/// `cluster set-address`
+pub(super) fn set_address(
+    arguments: &SetAddress,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
+    let SetAddress { node, peer } = *arguments;
+    let command = cmd("CLUSTER").arg("SET-ADDRESS").number(node).arg(peer.to_string());
+    connect(context)?.ask(&command, Effect::Writes)?;
+    let text = format!(
+        "node {node} is accepted at {peer} as soon as it runs there; {} shows when it is back",
+        show_status(context)
+    );
+    output.result(&json!({"node": node, "peer": peer.to_string()}), &text)
 }
 
 /// `cluster rebalance`

@@ -1,20 +1,23 @@
 //! `cluster`: commands for operators of a cluster.
 //!
-//! `start` runs nodes on this machine. All other commands connect to any node of a running cluster,
-//! which forwards them if necessary.
+//! `start` runs nodes on this machine, and `fork` rewrites the directories of stopped ones. All other
+//! commands connect to any node of a running cluster, which forwards them if necessary.
 
 mod members;
 mod report;
 mod start;
 mod tables;
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
 pub(super) use self::report::look;
-use super::{Context, Location};
-use crate::arguments::{Cluster, ClusterCommand};
+use super::{Context, Location, serve};
+use crate::arguments::{Cluster, ClusterCommand, Fork};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
-use crate::output::Output;
+use crate::output::{Output, Style};
 use crate::remote::Link;
 
 pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Result<()> {
@@ -31,12 +34,22 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
         ClusterCommand::Undrain(chosen) => members::undrain(chosen, context, output),
         ClusterCommand::Remove(remove) => members::remove(remove, context, output),
         ClusterCommand::Recover(recover) => members::recover(recover, context, output),
+        ClusterCommand::SetAddress(moved) => members::set_address(moved, context, output),
+        ClusterCommand::Fork(fork) => Err(run_fork(fork, output.style())),
         ClusterCommand::Rebalance => members::rebalance(context, output),
         ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
         ClusterCommand::ReplicationFactor(factor) => members::factor(factor, context, output),
         ClusterCommand::EnableSharding => members::enable_sharding(context, output),
         ClusterCommand::Finalize => members::finalize(context, output),
     }
+}
+
+/// Replaces this process with the server's program, which rewrites the directories. Returns only if
+/// that program cannot be started.
+fn run_fork(arguments: &Fork, style: Style) -> Failure {
+    let style = if style == Style::Json { "json" } else { "text" };
+    let mut server = Command::new(serve::program());
+    serve::cannot_start(&server.args(["--fork", style]).args(&arguments.directories).exec())
 }
 
 /// Connects to the node at `--addr`.

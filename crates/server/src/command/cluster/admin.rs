@@ -1,5 +1,5 @@
 //! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING
-//! FINALIZE RECOVER`: commands for operators.
+//! FINALIZE RECOVER SET-ADDRESS`: commands for operators.
 //!
 //! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
 //! meta group, so that it survives failures. `CLUSTER STATUS` shows the resulting moves.
@@ -9,7 +9,9 @@ use std::sync::Arc;
 use aryavarth_cluster::{AdminRequest, ClusterNode, NodeError};
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardCount, ShardId, Sharding};
+use aryavarth_topology::{
+    Address, META_GROUP, NodeId, ReplicationFactor, ShardCount, ShardId, Sharding,
+};
 use aryavarth_values::integer;
 
 use super::{cluster, running_node, without_cluster};
@@ -86,6 +88,20 @@ pub(in crate::command) fn remove(
         _ => return Err(CommandError::Syntax),
     };
     grant(cx, request, reply)
+}
+
+/// `CLUSTER SET-ADDRESS id ip:port`: confirms that a node has moved. The node is named only by its id,
+/// because a removed node has no name any more, and may still be needed for a recovery.
+pub(in crate::command) fn set_address(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cluster(cx)?;
+    let node = NodeId(u64::try_from(parse_integer(&args[2])?).unwrap_or(0));
+    let peer = std::str::from_utf8(&args[3]).ok().and_then(|text| text.parse().ok());
+    let peer = peer.ok_or(CommandError::text("ERR the peer address must have the form IP:PORT"))?;
+    have_done(cx, reply, move |cluster_node| cluster_node.set_address(node, peer))
 }
 
 /// `CLUSTER REBALANCE`

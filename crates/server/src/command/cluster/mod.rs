@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
-    transfer, undrain,
+    set_address, transfer, undrain,
 };
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::{ClusterNode, ClusterView, Clustered};
@@ -198,6 +198,15 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript stale no_multi")
         .docs("Ends the drain of a node, which stays in the cluster", "7.2.0", "O(1)")
         .arguments(&[arg::integer("id")]),
+    Command::new("cluster|set-address", set_address)
+        .arity(4)
+        .flags("admin noscript stale no_multi")
+        .docs(
+            "Confirms that a stopped node has moved to another peer address",
+            "7.2.0",
+            "O(N) for N nodes",
+        )
+        .arguments(&[arg::integer("id"), arg::string("peer-address")]),
     Command::new("cluster|recover", recover)
         .arity(-2)
         .flags("admin noscript stale no_multi")
