@@ -33,6 +33,7 @@ lifecycle() {
     run_lifecycle --event be-resumed --setting topology=replicated,changes-keep=yes --seeds 0..2 --length 1 --jobs 2
     run_lifecycle --event remove-index-files,corrupt-index-files,put-back-index-files,fill-index-disk,lose-log-below-index --setting topology=single,backup-to=no --seeds 0..2 --length 5 --jobs 2
     run_lifecycle --event snapshot-below-index,put-back-index-files --setting topology=replicated --seeds 0..1 --length 2
+    run_lifecycle --event fork --setting topology=replicated --seeds 0..1 --length 1
     local topology
     for topology in single replicated sharded; do
         run_lifecycle --event contain-panics,pause-indexing --setting "topology=$topology" --seeds 0..1 --length 2

@@ -60,6 +60,7 @@ pub static EVENTS: &[Event] = &[
     event("failover", CLUSTER, operation::failover),
     event("sentinel-failover", &["topology=replicated"], cluster::sentinel_failover),
     event("recover", CLUSTER, cluster::recover),
+    event("fork", CLUSTER, cluster::fork),
     event("flip-bits", CLUSTER, corruption::flip_bits),
     event("split", &["topology=sharded", "shards=growing"], cluster::split),
     event("compact", SINGLE, operation::compact),

@@ -51,6 +51,26 @@ pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
     await_rest(world)
 }
 
+/// The directories become a new cluster, as snapshots of different times do: one node is killed
+/// before the second half of the writes, and the others after it.
+pub fn fork(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let mut outdated = world.site.nodes.remove(lines.len() % 3);
+    outdated.kill();
+    world.site.await_writable()?;
+    world.write(&after)?;
+    world.site.kill();
+    world.site.nodes.insert(0, outdated);
+
+    let directories =
+        Vec::from_iter(world.site.nodes.iter().map(|it| it.dir.display().to_string()));
+    let arguments = ["cluster", "fork"].into_iter().chain(directories.iter().map(String::as_str));
+    world.command_line(&Vec::from_iter(arguments))?;
+    world.site.start()?;
+    await_rest(world)
+}
+
 /// If a shard has two replicas, both have all earlier writes when this returns.
 fn write_to_each_shard(world: &World<'_>) -> Result {
     retry("a write to each shard", || {
