@@ -22,6 +22,9 @@ const FILE: &str = "cluster.lost";
 const SETTING: &str = "lost-nodes";
 /// Their peer addresses, separated by spaces. The nodes themselves soon leave the topology.
 pub(crate) const ADDRESSES_SETTING: &str = "lost-addresses";
+/// Present if the meta group was recovered at an address that the cluster had not recorded, and
+/// therefore possibly on a copy of a directory.
+pub(crate) const ELSEWHERE_SETTING: &str = "recovered-elsewhere";
 
 #[derive(Serialize, Deserialize)]
 struct Written {
@@ -124,8 +127,8 @@ pub(crate) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
 
 /// Returns the changes that remove all traces of recoveries from the topology of a fork, which must
 /// neither contact the lost nodes of the original cluster nor continue its backups.
-pub(crate) fn changes_of_fork() -> [Change; 3] {
-    [SETTING, ADDRESSES_SETTING, BACKUP_HISTORY_SETTING]
+pub(crate) fn changes_of_fork() -> [Change; 4] {
+    [SETTING, ADDRESSES_SETTING, ELSEWHERE_SETTING, BACKUP_HISTORY_SETTING]
         .map(|name| Change::SetSetting { name: name.to_owned(), value: None })
 }
 

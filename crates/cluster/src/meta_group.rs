@@ -18,7 +18,7 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
-use crate::knowledge::{Knowledge, is_removed};
+use crate::knowledge::{Knowledge, Known, is_removed};
 use crate::messages::PeerRequest;
 use crate::peers::Peers;
 use crate::tasks::{all, spawn};
@@ -100,7 +100,7 @@ impl MetaGroup {
             known.last_seen.retain(|node| topology.node(node).is_some());
             match &known.topology {
                 // A node may have reported an address that is newer than the topology.
-                Some(old) => refill(self.node.roster(), old, &topology),
+                Some(old) => refill(self.node.roster(), &known, old, &topology),
                 None => fill(self.node.roster(), &topology),
             }
             known.noted.retain(|node, _| topology.node(*node).is_some());
@@ -252,13 +252,21 @@ pub(crate) fn fill(roster: &Roster, topology: &Topology) {
     }
 }
 
-/// As `fill`, for nodes that are new or have moved.
-fn refill(roster: &Roster, old: &Topology, new: &Topology) {
+/// Updates the roster for the nodes that are new or have moved.
+fn refill(roster: &Roster, known: &Known, old: &Topology, new: &Topology) {
     roster.exclude(exclusion::of(new));
     roster.set_voters(meta_voters(new));
     for node in new.nodes() {
         roster.expect(node.id, node.incarnation);
-        if old.node(node.id).is_none_or(|old| old.peer != node.peer) {
+        // When one node takes the address of another, the topology swaps their addresses until it
+        // has the new address of the second. That must not lock the second node out.
+        let is_running_at_its_address = || {
+            let timeout = known.timing.of(FAILURE_TIMEOUT);
+            let heartbeat = known.last_seen.recent_heartbeat(node.id, Instant::now(), timeout);
+            heartbeat.is_some_and(|it| roster.address(node.id).as_ref() == Some(&it.peer))
+        };
+        if old.node(node.id).is_none_or(|old| old.peer != node.peer) && !is_running_at_its_address()
+        {
             roster.set_address(node.id, node.peer.to_string());
         }
     }

@@ -34,7 +34,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aryavarth_replication::{Identity, Node};
-use aryavarth_topology::{Address, NodeId, Topology};
+use aryavarth_topology::{Address, NodeId, NodeSet, Topology};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -63,9 +63,10 @@ struct GuardState {
     contacts: Option<Arc<[String]>>,
     /// Addresses that an operator has confirmed, and that their nodes have not claimed yet.
     confirmed: BTreeMap<NodeId, SocketAddr>,
-    /// While the whole cluster appears to be moving, the nodes that have not been found yet, each
-    /// with its old address.
-    awaited: BTreeMap<NodeId, String>,
+    /// The addresses that all nodes had when this member started, if it started at a new one.
+    old_addresses: BTreeMap<NodeId, String>,
+    /// While the whole cluster appears to be moving, the nodes that have not been found yet.
+    awaited: NodeSet,
 }
 
 impl AddressGuard {
@@ -93,8 +94,8 @@ impl AddressGuard {
         // A `join` setting that lists all nodes says where they are, so no other address counts.
         if let Some(topology) = topology.filter(|it| has_moved && contacts.len() < it.nodes().len())
         {
-            let others = topology.nodes().filter(|node| node.id != self.identity.node);
-            state.awaited = others.map(|node| (node.id, node.peer.to_string())).collect();
+            state.old_addresses = topology.nodes().map(|it| (it.id, it.peer.to_string())).collect();
+            state.awaited = topology.nodes().map(|it| it.id).collect();
         }
     }
 
@@ -108,8 +109,8 @@ impl AddressGuard {
     /// shows that the cluster has not moved as a whole.
     pub(crate) fn note_contact(&self, node: NodeId) {
         let mut state = self.state.lock();
-        if let Some(old_address) = state.awaited.remove(&node)
-            && self.node.roster().address(node) == Some(old_address)
+        if state.awaited.remove(&node)
+            && self.node.roster().address(node).as_ref() == state.old_addresses.get(&node)
         {
             state.awaited.clear();
         }
@@ -150,13 +151,15 @@ impl AddressGuard {
             && self.bind(node, claim.peer)
     }
 
-    /// Returns whether a third party may be right that `node` is at `address`: either this member
-    /// does not know the node, or it has evidence for the address. Otherwise the address is reported
-    /// to the operator as that of a claimant.
-    pub(crate) async fn is_plausible(&self, node: NodeId, address: &str) -> bool {
-        let Some(topology) = self.knowledge.topology() else { return true };
-        let Ok(peer) = address.parse() else { return false };
-        if topology.node(node).is_none() || self.has_evidence(&topology, node, peer).await {
+    /// Returns whether this member has evidence for a report that `node` is at `peer`. If it has
+    /// none, the address is shown to the operator as that of a claimant.
+    pub(crate) async fn is_plausible(
+        &self,
+        topology: &Topology,
+        node: NodeId,
+        peer: SocketAddr,
+    ) -> bool {
+        if self.has_evidence(topology, node, peer).await {
             return true;
         }
         self.note_claimant(node, peer);
@@ -186,7 +189,8 @@ impl AddressGuard {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let request = PeerRequest::ConfirmAddress { node: node.0, peer };
         let others = topology.nodes().filter(|it| ![self.identity.node, node].contains(&it.id));
-        // A member that misses the request learns the address from the topology.
+        // A member that misses the request learns the address from any node that it accepts. If
+        // there is none, it shows the claimant in its own status.
         join_all(others.map(|other| peers.ask(other.id, &request, PROMPT_TIMEOUT))).await;
         Ok(())
     }
@@ -252,9 +256,13 @@ impl AddressGuard {
         let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
         let contacts = {
             let state = self.state.lock();
+            // Any old address counts, because the topology swaps the addresses of two nodes when one
+            // takes that of the other. A new address shows that another member has found the node.
+            let is_awaited = state.awaited.contains(&node)
+                && state.old_addresses.values().any(|old| bound.as_ref() == Some(old));
             if known_addresses.contains(&Some(peer.to_string()))
                 || state.confirmed.get(&node) == Some(&peer)
-                || bound.is_some_and(|bound| state.awaited.get(&node) == Some(&bound))
+                || is_awaited
             {
                 return true;
             }

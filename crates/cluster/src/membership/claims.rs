@@ -6,14 +6,15 @@
 //!
 //! | answers | outcome |
 //! |---|---|
+//! | the node itself answers at its old address | the process exits |
 //! | a member accepts the process | it starts |
-//! | the node itself answers at its old address | the directory is marked as a copy, and the process exits |
 //! | the node was removed | the process exits |
 //! | members answer, but none has evidence | it waits, and logs the command that confirms the address |
-//! | no member answers | it starts, because the whole cluster may have moved, unless it is marked as a copy |
+//! | no member answers | it starts, because the whole cluster may have moved |
 //!
-//! The mark matters for copies that a supervisor restarts again and again: without it, they would
-//! start as soon as the original cluster is down for a few seconds.
+//! Each objection leaves a mark in the directory, which only an acceptance removes. A marked directory
+//! waits even if no member answers. Otherwise a copy that a supervisor keeps restarting would start
+//! as soon as the original cluster is unreachable for a few seconds.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use aryavarth_replication::{Identity, Incarnation, Timeout};
 use aryavarth_topology::{NodeId, Topology};
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 
 use crate::Start;
@@ -34,8 +35,10 @@ use crate::messages::addresses::{Claim, Verdict};
 use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::options::ClusterOptions;
 
-/// The file that marks a directory whose original was found running at the same time.
-pub(crate) const COPY_MARK: &str = "cluster.copy";
+/// The file that marks a directory to whose address a member has objected.
+pub(crate) const UNCONFIRMED_MARK: &str = "cluster.unconfirmed";
+const MARK_TEXT: &str =
+    "The cluster has not accepted this directory at its new address, so it may be a copy.\n";
 /// How long a member may take to answer a claim, including its own name lookups.
 const CLAIM_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// How long the lookup of a host name may take.
@@ -87,31 +90,42 @@ pub(crate) async fn await_acceptance(
         return Ok(());
     }
     let node = identity.node;
+    let old_address = topology.node(node).map(|it| it.peer.to_string()).unwrap_or_default();
+    let mut is_marked = data_dir.read(UNCONFIRMED_MARK)?.is_some();
     let mut logged = BTreeSet::new();
     loop {
-        let mut targets: BTreeSet<String> =
-            topology.nodes().map(|it| it.peer.to_string()).collect();
+        let others = topology.nodes().filter(|other| other.id != node);
+        let mut targets: BTreeSet<String> = others.map(|other| other.peer.to_string()).collect();
         let contacts = join_all(start.contacts().iter().map(|name| resolve(options, name))).await;
         targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
-        let reason = match ask_all(options, claim, &targets).await {
-            Some(Verdict::Accepted(_)) => return data_dir.remove(COPY_MARK),
+        let asked =
+            join(ask(options, None, claim, &old_address), ask_all(options, claim, &targets));
+        let verdict = match asked.await {
+            // The original outranks a member that accepts this process, which may be a copy too.
+            (duplicate @ Some(Verdict::Duplicate { .. }), _) => duplicate,
+            (from_old_address, from_others) => from_others.or(from_old_address),
+        };
+        if !is_marked && !matches!(verdict, None | Some(Verdict::Accepted(_))) {
+            is_marked = true;
+            if let Err(error) = data_dir.replace(UNCONFIRMED_MARK, MARK_TEXT.as_bytes()) {
+                tracing::warn!(%error, "{UNCONFIRMED_MARK} cannot be written");
+            }
+        }
+        let reason = match verdict {
+            Some(Verdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
             Some(Verdict::Removed(why)) => return Err(NodeError::Refused(why)),
             Some(Verdict::Duplicate { running_at }) => {
-                let text = format!(
-                    "Node {node} was running at {running_at} when this copy was started.\n"
-                );
-                data_dir.replace(COPY_MARK, text.as_bytes())?;
                 let directory = data_dir.directory().to_owned();
                 return Err(NodeError::Copied { node, running_at, directory });
             }
             Some(Verdict::Unconfirmed { member, .. }) => {
                 format!("the cluster has not confirmed the new address. {}", claim.advice(&member))
             }
-            None if data_dir.read(COPY_MARK)?.is_some() => format!(
-                "no member answers, and an earlier start found that the directory is a copy. To make a separate \
-                 cluster of it, stop the process and run `aryavarth cluster fork`. If the original cluster is gone \
-                 for good and the copies take its place, delete {}",
-                data_dir.directory().join(COPY_MARK).display()
+            None if is_marked => format!(
+                "no member answers, and the cluster has not accepted this directory before. If it is a copy, stop \
+                 the process and make a separate cluster of it with `aryavarth cluster fork`. If all nodes have \
+                 moved, delete {} and restart the process",
+                data_dir.directory().join(UNCONFIRMED_MARK).display()
             ),
             None => {
                 tracing::warn!(

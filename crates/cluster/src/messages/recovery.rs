@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -82,8 +83,11 @@ pub struct Notice {
     pub excluded: BTreeSet<u64>,
     /// The addresses of lost nodes that the sender knows.
     pub addresses: BTreeSet<String>,
-    /// The peer addresses of the nodes that continue, by node. They reveal whether the recovery was
-    /// run on copies of their directories.
+    /// The incarnation and the peer address of each node that continues. They reveal whether the
+    /// recovery was run on copies of directories.
     #[serde(default)]
-    pub survivors: BTreeMap<u64, String>,
+    pub survivors: BTreeMap<u64, (u64, SocketAddr)>,
+    /// Whether the recovery was run at an address that the cluster had not recorded.
+    #[serde(default)]
+    pub was_run_elsewhere: bool,
 }

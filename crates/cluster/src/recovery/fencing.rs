@@ -12,11 +12,11 @@
 //! - A recovery of copied directories does not end the original cluster: a notice counts only if
 //!   the receiver [accepts](crate::membership::addresses) the survivors at the addresses that it names.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use aryavarth_replication::{Error, Identity, Timeout};
-use aryavarth_topology::{MAX_VOTERS, NodeId, NodeState, Topology};
+use aryavarth_topology::{MAX_VOTERS, Node, NodeId, NodeState, Topology};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -31,15 +31,30 @@ use crate::recovery::service::{RecoveryService, SILENCE};
 /// Interval between two notices to an address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
-/// Returns the peer address of each node that a topology does not exclude.
-fn members(topology: &Topology) -> BTreeMap<u64, String> {
+/// Returns the nodes that a topology does not exclude.
+fn members(topology: &Topology) -> impl Iterator<Item = &Node> {
     let excluded = exclusion::of(topology);
-    let members = topology.nodes().filter(|node| !excluded.contains(&node.id));
-    members.map(|node| (node.id.0, node.peer.to_string())).collect()
+    topology.nodes().filter(move |node| !excluded.contains(&node.id))
 }
 
 fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
-    members(topology).into_values().collect()
+    members(topology).map(|node| node.peer.to_string()).collect()
+}
+
+/// Returns whether a notice comes from the real survivors, rather than from copies of them.
+async fn is_authentic(service: &RecoveryService, topology: &Topology, notice: &Notice) -> bool {
+    let mut knows_a_survivor = false;
+    for (&node, &(incarnation, peer)) in &notice.survivors {
+        // Both parts of a divided cluster may have given the same id to a new node.
+        if topology.node(NodeId(node)).is_some_and(|known| known.incarnation.0 == incarnation) {
+            if !service.addresses.is_plausible(topology, NodeId(node), peer).await {
+                return false;
+            }
+            knows_a_survivor = true;
+        }
+    }
+    // Otherwise this node has removed all survivors, and has no addresses to compare.
+    knows_a_survivor || !notice.was_run_elsewhere
 }
 
 pub(crate) async fn answer(
@@ -51,10 +66,8 @@ pub(crate) async fn answer(
     if notice.cluster != topology.cluster().0 || !exclusion::ends(id, &topology, &notice.excluded) {
         return Ok(PeerResponse::Done);
     }
-    for (&survivor, address) in &notice.survivors {
-        if !service.addresses.is_plausible(NodeId(survivor), address).await {
-            return Ok(PeerResponse::Done);
-        }
+    if !is_authentic(service, &topology, notice).await {
+        return Ok(PeerResponse::Done);
     }
     let unknown = &addresses_of_members(&topology) - &notice.addresses;
     if !unknown.is_empty() {
@@ -106,12 +119,17 @@ impl Fencer {
 
     /// Returns the addresses that lost nodes have named.
     async fn notify_all(&mut self, topology: &Topology) -> BTreeSet<String> {
-        // The topology may not have the address of this node yet.
-        let mut survivors = members(topology);
-        survivors
-            .insert(self.service.knowledge.id().0, self.service.context.options.peer.to_string());
+        let located = |node: &Node| {
+            // The topology may not have the address of this node yet.
+            let peer = match node.id == self.service.knowledge.id() {
+                true => self.service.context.options.peer,
+                false => node.peer.to_string().parse().ok()?,
+            };
+            Some((node.id.0, (node.incarnation.0, peer)))
+        };
         let notice = encode(&PeerRequest::Recovered(Notice {
-            survivors,
+            survivors: members(topology).filter_map(located).collect(),
+            was_run_elsewhere: topology.settings().contains_key(exclusion::ELSEWHERE_SETTING),
             cluster: topology.cluster().0,
             excluded: exclusion::ids(&exclusion::of(topology)),
             addresses: self.addresses.clone(),

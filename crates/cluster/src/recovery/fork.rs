@@ -27,8 +27,8 @@ use aryavarth::{Create, KvStore, Options, Timekeeper, WriteBatch};
 use aryavarth_replication::engine::forced::{self, Restart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
 use aryavarth_topology::{
-    Change, ClusterId, ClusterVersion, META_GROUP, Mode, NodeId, NodeState, ShardId, Sharding,
-    Topology,
+    Address, Change, ClusterId, ClusterVersion, META_GROUP, Mode, Node, NodeId, NodeState, ShardId,
+    Sharding, Topology,
 };
 
 use super::plan::{Plan, Scope, Source, Survivors};
@@ -37,10 +37,10 @@ use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::files::{saved_topology, unfinished_fork};
-use crate::membership::claims::COPY_MARK;
+use crate::membership::claims::UNCONFIRMED_MARK;
 use crate::messages::recovery::Survivor;
 use crate::meta_group::stored_topology;
-use crate::repair::replacement;
+use crate::repair::{differences, replacement};
 use crate::shards::splitting;
 use crate::slots::Slots;
 use crate::{exclusion, reserved};
@@ -91,14 +91,19 @@ pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError>
     let topology = newest_topology(&directories)?;
     ClusterVersion::NEWEST.check_runs_in(topology.version())?;
     let plan = choose_replicas(&directories, &topology)?;
-    check_complete(&directories, &topology, &plan)?;
+    check_complete(&directories, &topology, &plan).map_err(|why| refusal(&why))?;
 
     for directory in directories.values() {
         unfinished_fork::begin(&directory.data_dir, origin)?;
     }
-    let plan = apply_logs(&directories, &topology, plan)?;
+    let (topology, plan) = apply_logs(&directories, plan)?;
+    check_complete(&directories, &topology, &plan).map_err(|why| {
+        NodeError::Refused(format!(
+            "{why}. No node starts on these directories until a fork has succeeded"
+        ))
+    })?;
     let cluster = ClusterId(data_dirs[0].draw());
-    let topology = forked_topology(&directories, &plan)?.with_cluster(cluster);
+    let topology = forked_topology(&directories, topology, &plan)?.with_cluster(cluster);
     restart_groups(&directories, &topology, &plan)?;
     let nodes = directories.values().map(|directory| directory.join(&topology, &plan));
     let nodes = nodes.collect::<Result<_, _>>()?;
@@ -163,7 +168,9 @@ fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Pla
     let mut survivors = Survivors::new();
     for (node, directory) in directories {
         let mut survivor = Survivor::default();
-        for shard in directory.groups.shards() {
+        // The records of an odd replica are known to be wrong, and no other would remain to repair them.
+        let odd = differences::odd_shards(&directory.data_dir, *node);
+        for shard in directory.groups.shards().into_iter().filter(|shard| !odd.contains(shard)) {
             survivor.replicas.insert(shard.0, replica_of(&directory.groups, shard)?);
         }
         survivors.insert(node.0, survivor);
@@ -171,19 +178,20 @@ fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Pla
     Plan::of_groups(topology.shards(), survivors, Scope::All)
 }
 
-/// Fails unless all directories belong to members, and each shard has a usable replica among them.
+/// Checks that all directories belong to members, and that each shard has a usable replica among
+/// them. The error says what the operator must change.
 fn check_complete(
     directories: &Directories,
     topology: &Topology,
     plan: &Plan,
-) -> Result<(), NodeError> {
+) -> Result<(), String> {
     let is_member = |node| topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
     if let Some(removed) = directories.values().find(|directory| !is_member(directory.node)) {
-        return Err(refusal(&format!(
+        return Err(format!(
             "{} belongs to node {}, which was removed from its cluster: leave it out",
             removed.name(),
             removed.node
-        )));
+        ));
     }
     let inconsistent = plan.inconsistent();
     for (&shard, &(_, source)) in plan.groups.iter().filter(|(shard, _)| **shard != META_GROUP.0) {
@@ -198,40 +206,40 @@ fn check_complete(
             };
             let holders: Vec<String> =
                 voters.into_iter().flatten().map(NodeId::to_string).collect();
-            return Err(refusal(&format!(
+            return Err(format!(
                 "none of the directories has a complete copy of {missing}: add a current snapshot of one of the \
                  nodes {}",
                 holders.join(", ")
-            )));
+            ));
         }
     }
     Ok(())
 }
 
 /// Applies the whole log of each chosen replica, because any of its entries may have been
-/// acknowledged. Returns the final plan, which includes the shards that these entries split off.
-fn apply_logs(
-    directories: &Directories,
-    topology: &Topology,
-    mut plan: Plan,
-) -> Result<Plan, NodeError> {
+/// acknowledged. Returns the final topology and plan, which these entries may have changed.
+fn apply_logs(directories: &Directories, mut plan: Plan) -> Result<(Topology, Plan), NodeError> {
     loop {
         for (&shard, &(node, source)) in &plan.groups {
             if source == Source::Replica {
                 forced::apply_all(&directories[&NodeId(node)].groups, ShardId(shard))?;
             }
         }
-        let next = choose_replicas(directories, topology)?;
+        let topology = newest_topology(directories)?;
+        let next = choose_replicas(directories, &topology)?;
         if next.groups == plan.groups {
-            return Ok(next);
+            return Ok((topology, next));
         }
         plan = next;
     }
 }
 
-/// Returns the newest topology, reduced to the given nodes and with a single voter for each group.
-fn forked_topology(directories: &Directories, plan: &Plan) -> Result<Topology, NodeError> {
-    let mut topology = newest_topology(directories)?;
+/// Reduces a topology to the given nodes, with a single voter for each group.
+fn forked_topology(
+    directories: &Directories,
+    mut topology: Topology,
+    plan: &Plan,
+) -> Result<Topology, NodeError> {
     let mut changes = Vec::from(exclusion::changes_of_fork());
     for (shard, group) in topology.groups() {
         changes.extend(group.running.clone().map(|step| Change::AbortMove { shard, step }));
@@ -246,13 +254,18 @@ fn forked_topology(directories: &Directories, plan: &Plan) -> Result<Topology, N
         changes.push(Change::AdoptVoters { shard, voters: [NodeId(node)].into() });
         previous = shard;
     }
-    let (kept, left_out): (Vec<NodeId>, Vec<NodeId>) =
-        topology.nodes().map(|node| node.id).partition(|node| directories.contains_key(node));
-    for node in left_out {
+    let (kept, left_out): (Vec<&Node>, Vec<&Node>) =
+        topology.nodes().partition(|node| directories.contains_key(&node.id));
+    for &Node { id: node, .. } in left_out {
         changes.push(Change::SetNodeState { node, state: NodeState::Gone });
         changes.push(Change::RemoveNode { node });
     }
-    for node in kept {
+    for Node { id, client, peer, .. } in kept {
+        let node = *id;
+        // Clients must not be redirected to the original cluster, where their passwords are valid too.
+        // Each node reports its real address when it starts.
+        let client = Address::new(&format!("node-{node}.invalid"), client.port())?;
+        changes.push(Change::SetAddresses { node, client, peer: peer.clone() });
         changes.push(Change::SetNodeState { node, state: NodeState::Active });
         changes.push(Change::forget_leaving(node));
         changes.push(Change::note_corruption(node, None));
@@ -361,7 +374,7 @@ impl Directory {
         };
         IdentityFile { phase, ..self.identity_file }.write(&self.data_dir)?;
         saved_topology::try_write(&self.data_dir, topology)?;
-        self.data_dir.remove(COPY_MARK)?;
+        self.data_dir.remove(UNCONFIRMED_MARK)?;
         Ok(ForkedNode { node: self.node, directory: self.data_dir.directory().to_owned(), shards })
     }
 }

@@ -179,6 +179,10 @@ fn recovered_topology(
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;
     let mut changes = exclusion::changes(&service.node, &topology);
     changes.extend(readmission::changes(readmitted)?);
+    if service.addresses.own_claim().has_moved {
+        let name = exclusion::ELSEWHERE_SETTING.to_owned();
+        changes.push(Change::SetSetting { name, value: Some("yes".to_owned()) });
+    }
     let running = topology.replicas(META_GROUP).and_then(|group| group.running.clone());
     changes.extend(running.map(|step| Change::AbortMove { shard: META_GROUP, step }));
     changes

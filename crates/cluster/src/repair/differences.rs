@@ -78,6 +78,12 @@ impl Differences {
     }
 }
 
+/// Returns the shards whose replicas in a stopped directory are known to be odd.
+pub(crate) fn odd_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId> {
+    let odd = load(data_dir, node).into_iter().filter(|(_, it)| *it == Difference::Odd);
+    odd.map(|(shard, _)| ShardId(shard)).collect()
+}
+
 fn load(data_dir: &DataDir, node: NodeId) -> ByShard {
     let bytes = data_dir.read(FILE).ok().flatten().unwrap_or_default();
     let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
@@ -90,7 +96,7 @@ fn save(data_dir: &DataDir, node: NodeId, shards: &ByShard) -> Result<(), NodeEr
 }
 
 /// For a node that has not started yet.
-pub(super) fn save_as_odd(
+pub(crate) fn save_as_odd(
     data_dir: &DataDir,
     node: NodeId,
     shard: ShardId,

@@ -28,7 +28,7 @@ const OWN: [&str; 16] = [
     "cluster.topology",
     "cluster.marks",
     "cluster.lost",
-    "cluster.copy",
+    "cluster.unconfirmed",
     "cluster.fork",
     "cluster.differences",
     "cluster.version",

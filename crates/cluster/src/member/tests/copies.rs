@@ -8,7 +8,7 @@ use super::harness::{Boot, Place, await_stable, listed, replicated, write};
 use super::lives::{all, three};
 use super::world::World;
 use crate::repair::replacement::is_being_replaced;
-use crate::{NodeError, Start};
+use crate::{AdminRequest, NodeError, Start};
 
 /// Returns the id and the peer address of each node, as `place` knows them.
 fn members(place: &Place) -> Vec<(NodeId, SocketAddr)> {
@@ -47,6 +47,20 @@ fn assert_serving(places: &[Place]) {
     places.iter().for_each(|place| assert_eq!(place.running().ended(), None));
 }
 
+/// Adds a new node as the last one, and removes the node at `index`.
+fn replace(places: &mut Vec<Place>, index: usize) {
+    let world = places[0].world;
+    let mut successor = Place::new(world);
+    successor.join(&places[1]);
+    // The removal is refused until the new node is active.
+    let removal = AdminRequest::Remove(places[index].id().0);
+    world.eventually("the removal begins", || places[1].running().request(removal.clone()).ok());
+    world.eventually("the node is removed", || (members(&places[1]).len() == 3).then_some(()));
+    places.remove(index);
+    places.push(successor);
+    await_stable(&all(places), 3, 3);
+}
+
 fn production(world: &World) -> Vec<Place<'_>> {
     let places = three(world);
     write(&all(&places), "old", "1");
@@ -78,6 +92,8 @@ fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
         assert!(advice.contains(&format!("cluster set-address 3 {}", copy.peer)), "{advice}");
         assert_eq!(places[2].boot(Start::Resume).unwrap(), Boot::Runs);
         assert_serving(&places);
+        places.iter_mut().for_each(Place::kill);
+        assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Waits);
     }
 }
 
@@ -185,6 +201,23 @@ fn all_nodes_restart_at_new_addresses() {
 }
 
 #[test]
+fn all_nodes_restart_at_addresses_that_other_nodes_had() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places.iter_mut().for_each(Place::kill);
+    places[0].peer = places[1].peer;
+    places[1].peer = places[2].peer;
+    places[2].peer = world.new_address();
+    let start = Start::Join { member: places[0].peer.to_string() };
+    boot_all(&mut places[..2], &start);
+    world.sleep(10);
+    write(&all(&places[..2]), "without the third", "1");
+    boot_all(&mut places[2..], &start);
+    assert_serving(&places);
+}
+
+#[test]
 fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     let world = World::new();
     let _entered = world.enter();
@@ -222,6 +255,10 @@ fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
     boot_all(&mut places, &Start::Resume);
     world.sleep(10);
     assert_serving(&places);
+    // Nor does it once the cluster has forgotten the original of the copy.
+    replace(&mut places, 0);
+    world.sleep(10);
+    assert_serving(&places);
 }
 
 #[test]
@@ -230,12 +267,7 @@ fn the_copy_of_a_removed_node_does_not_join_as_a_new_one() {
     let _entered = world.enter();
     let mut places = production(&world);
     let mut copy = places[2].copy();
-    let mut successor = Place::new(&world);
-    successor.join(&places[0]);
-    places[0].running().request(crate::AdminRequest::Remove(3)).unwrap();
-    world.eventually("node 3 is removed", || (members(&places[0]).len() == 3).then_some(()));
-    places[2] = successor;
-    await_stable(&all(&places), 3, 3);
+    replace(&mut places, 2);
     world.sleep(2);
     let refused = copy.boot(Start::Resume).unwrap_err().to_string();
     assert!(refused.contains("was removed from the cluster"), "{refused}");

@@ -6,6 +6,7 @@ use aryavarth_topology::{ReplicationFactor, ShardId, Sharding};
 use super::harness::{Boot, Place, await_stable, found, listed, replicated, write};
 use super::lives::{all, three};
 use super::world::World;
+use crate::repair::differences;
 use crate::{DataDir, Fork, NodeError, Start, fork};
 
 fn fork_all(places: &[Place]) -> Result<Fork, NodeError> {
@@ -97,6 +98,20 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
 }
 
 #[test]
+fn a_fork_keeps_neither_an_odd_replica_nor_the_client_addresses_of_the_original() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three(&world);
+    world.sleep(2);
+    let snapshots: Vec<Place> = places.iter().map(Place::copy).collect();
+    differences::save_as_odd(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
+    let forked = fork_all(&snapshots).unwrap();
+    assert!(!forked.nodes[0].shards.contains(&ShardId(2)), "{:?}", forked.nodes);
+    assert!(forked.topology.nodes().all(|node| node.client.host().ends_with(".invalid")));
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
 fn snapshots_from_before_and_after_splits_keep_all_keys() {
     let world = World::new();
     let _entered = world.enter();
@@ -115,13 +130,13 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
     world.eventually("a shard is split off", || {
         (places[0].running().topology().groups().len() > 2).then_some(())
     });
-    world.sleep(60);
+    world.sleep(30);
     write_keys(&places, "after");
     await_keys(&places, "after");
     snapshots.extend(places[1..].iter().map(Place::copy));
     fork_all(&snapshots).unwrap();
     boot_all(&mut snapshots);
-    world.sleep(60);
+    world.sleep(30);
     await_keys(&snapshots, "after");
     write_keys(&snapshots, "staging");
     await_keys(&snapshots, "staging");
@@ -158,6 +173,7 @@ fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_b
 }
 
 #[test]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_interrupted_fork_is_completed_by_repeating_it() {
     let world = World::new();
     let _entered = world.enter();
