@@ -343,9 +343,8 @@ fn launch(
 ) -> Result<Running> {
     let start = clustered::with_join(start, &config)?;
     if start != Start::Resume && config.cluster == Switch::No {
-        let detail =
-            "--init and --join are for a node of a cluster: say --replicated or --cluster, too"
-                .to_owned();
+        let detail = "only a node can join or found a cluster: say --replicated or --cluster, too"
+            .to_owned();
         return Err(NodeError::Setting { setting: "cluster", detail }.into());
     }
     if config.mode() == Mode::Replicated

@@ -132,31 +132,31 @@ impl Args for ServerArguments {
 fn membership_arguments(command: clap::Command) -> clap::Command {
     let shown = |arg: Arg| arg.help_heading(CLUSTER);
     command
-        .arg(shown(
+        // These three are hidden because they are meant for tests and for `cluster start`. Left in a
+        // service definition, `--init` founds a second cluster when the node loses its volume.
+        .arg(
             Arg::new("init")
                 .long("init")
                 .action(ArgAction::SetTrue)
                 .conflicts_with("join")
-                .help("Create a cluster with this node, unless its directory belongs to one"),
-        ))
-        .arg(shown(
+                .hide(true),
+        )
+        .arg(
             Arg::new("shards")
                 .long("shards")
                 .value_name("NUMBER")
                 .value_parser(clap::value_parser!(u16).range(1..=1024))
                 .requires("init")
-                .help("Fixed number of shards of the new cluster [default: begins with one, and adds shards as nodes join]"),
-        ))
-        .arg(shown(
+                .hide(true),
+        )
+        .arg(
             Arg::new("replication-factor")
                 .long("replication-factor")
                 .value_name("NUMBER")
                 .value_parser(["1", "3", "5"])
                 .requires("init")
-                .help(
-                    "Number of replicas of each shard in the new cluster [default: 3]",
-                ),
-        ))
+                .hide(true),
+        )
         .arg(shown(
             Arg::new("peer-addr")
                 .long("peer-addr")

@@ -3,6 +3,9 @@
 //! Its disk was lost, and it was started with `--init` instead of `--join`: the old cluster then
 //! connects to its address. Or it was started with `--init` first, and now with `--join`. Clients
 //! would find two clusters.
+//!
+//! This is the view of the mistaken node. The old cluster reports the same mistake in its status,
+//! because its calls to that address are refused (`heartbeat/prober.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +81,8 @@ impl AccidentalClusterDetector {
         let (cluster, node) = self.node.roster().mistaken_for()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
-             move it away and start with --join, once node {node} is removed there as lost; or take another address"
+             move it away, run `aryavarth cluster remove {node} --lost` in that cluster, and start with --join instead \
+             of --init; or take another address"
         ))
     }
 
