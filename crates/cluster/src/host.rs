@@ -9,6 +9,7 @@ use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
+use crate::certificates::ExpiringCertificate;
 use crate::error::NodeError;
 use crate::messages::SearchState;
 use crate::options::Policy;
@@ -36,6 +37,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Returns the watchdog of the server. The node calls this once, at its start.
     fn watchdog(&self) -> Arc<Watchdog>;
+
+    /// Returns the certificates in use that have expired, or are overdue for renewal.
+    fn expiring_certificates(&self) -> Vec<ExpiringCertificate>;
 
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;

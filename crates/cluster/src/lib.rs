@@ -18,6 +18,7 @@ pub mod tasks;
 
 mod backup;
 mod base;
+mod certificates;
 mod clustered;
 mod context;
 mod corruption;
@@ -58,6 +59,7 @@ pub use aryavarth_topology::{Start, status};
 
 pub use backup::shard_backup::{NoBackup, ShardBackup};
 pub use backup::store_backup::NotWhole;
+pub use certificates::{CertificateFile, ExpiringCertificate};
 pub use clustered::{Clustered, Standings};
 pub use context::NodeContext;
 pub use data_dir::DataDir;

@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth::KvStore;
+use aryavarth_replication::ProbeListener;
 use aryavarth_topology::shared::ProfileGroup;
 use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding, Topology};
 use parking_lot::Mutex;
@@ -51,6 +52,8 @@ pub struct ClusterNode {
     contacts: Contacts,
     /// Set if the node started without a cluster, and with a list of all nodes.
     listed: OnceLock<Listed>,
+    /// Answers at the peer address while the node has neither a cluster nor an address to ask.
+    idle_listener: Mutex<Option<ProbeListener>>,
 }
 
 /// The nodes that may found a cluster together.
@@ -123,6 +126,7 @@ impl ClusterNode {
             handle,
             member: OnceLock::new(),
             contacts: Contacts::default(),
+            idle_listener: Mutex::default(),
             listed: OnceLock::new(),
         })
     }
@@ -162,6 +166,8 @@ impl ClusterNode {
             }
             (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Resume) => {
                 tracing::info!("waiting for CLUSTER MEET or a restart with --join");
+                let listener = joining::listen_until_met(&self.context.options).await;
+                *self.idle_listener.lock() = listener;
                 Ok(())
             }
             (Some(IdentityFile { phase: Phase::Replacing { .. }, .. }), _) => {
@@ -170,8 +176,8 @@ impl ClusterNode {
             (Some(identity_file @ IdentityFile { phase: Phase::Member { .. }, .. }), start) => {
                 if matches!(start, Start::Found { .. }) {
                     tracing::warn!(
-                        "--init ignored: the directory belongs to a node. Remove the flag, or this node founds a \
-                         second cluster if its disk is ever lost"
+                        "--init ignored: the directory belongs to a node. Replace the flag with the setting `join`, \
+                         or this node founds a second cluster if its disk is ever lost"
                     );
                 }
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
@@ -200,6 +206,7 @@ impl ClusterNode {
         identity_file: IdentityFile,
         contacts: &[String],
     ) -> Result<(), NodeError> {
+        self.release_peer_address().await;
         let (identity_file, member) = Member::found(self.context.clone(), identity_file).await?;
         identity_file.write(&self.context.options.data_dir)?;
         self.become_member(member, contacts);
@@ -225,7 +232,7 @@ impl ClusterNode {
         }
         if self.has_keys() {
             let detail = "its store has keys, which the cluster's would replace: only a node that founds a \
-                          cluster keeps its keys (--init); take an empty directory";
+                          cluster keeps its keys (`aryavarth cluster init`); take an empty directory";
             return Err(NodeError::NotNow { directory, detail });
         }
         if self.contacts.add(member) == Asked::First {
@@ -233,6 +240,19 @@ impl ClusterNode {
             self.begin_waiting(mpsc::channel(1).1);
         }
         Ok(())
+    }
+
+    /// Stops the listener of an idle node, so that its successor can bind the peer address.
+    async fn release_peer_address(&self) {
+        let listener = self.idle_listener.lock().take();
+        if let Some(listener) = listener {
+            listener.stop().await;
+        }
+    }
+
+    /// Returns the options with which the node was started.
+    pub fn options(&self) -> &ClusterOptions {
+        &self.context.options
     }
 
     fn has_keys(&self) -> bool {
@@ -269,6 +289,7 @@ impl ClusterNode {
     }
 
     async fn join_or_found(&self, requests: mpsc::Receiver<InitRequest>) -> Result<(), NodeError> {
+        self.release_peer_address().await;
         let options = &self.context.options;
         let (data_dir, has_keys) = (&options.data_dir, self.has_keys());
         let identity_file = joining::once_there_is_room(|| match IdentityFile::read(data_dir)? {

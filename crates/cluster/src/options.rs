@@ -98,8 +98,8 @@ impl ClusterOptions {
         }
         let secret = match &config.cluster_secret_file {
             Some(path) => read_secret(path)?,
-            None if tls.is_some() => Vec::new(),
-            None => secret_without_file(config)?,
+            None if tls.is_some() => Secret::new(Vec::new()),
+            None => Secret::new(secret_without_file(config)?),
         };
         if secret.is_empty() && tls.is_none() && !peer.ip().is_loopback() {
             tracing::warn!(
@@ -113,13 +113,27 @@ impl ClusterOptions {
             client,
             mode: config.mode(),
             zone: config.zone.clone(),
-            secret: Secret::new(secret),
+            secret,
             tls,
             timing: Timing::scaled_to(config.cluster_timeout.0),
             newest_version: newest_version()?,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,
         })
+    }
+
+    /// Reads the secret file again, and uses its secrets for new connections. If the file is invalid,
+    /// logs the reason and keeps the current secrets.
+    pub fn reload_secret(&self, path: &Path) {
+        match read_secret(path) {
+            Ok(secret) => {
+                self.secret.replace(&secret);
+                tracing::info!(secrets = secret.fingerprints().len(), "cluster secret reloaded");
+            }
+            Err(error) => {
+                tracing::error!(%error, "cluster secret not reloaded: the old one stays in use");
+            }
+        }
     }
 
     /// The timing of this node's groups. All clients of a replicated server wait for its one leader,
@@ -178,18 +192,16 @@ fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
     Ok(password.into())
 }
 
-/// Reads the secret of the cluster, without surrounding white space.
+/// Reads the secret of the cluster, or the secrets of a rotation.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
-fn read_secret(path: &Path) -> Result<Vec<u8>, NodeError> {
+fn read_secret(path: &Path) -> Result<Secret, NodeError> {
     let wrong = |why: &dyn std::fmt::Display| NodeError::Setting {
         setting: "cluster-secret-file",
         detail: format!("{}: {why}", path.display()),
     };
-    let secret = std::fs::read(path).map_err(|error| wrong(&error))?.trim_ascii().to_vec();
-    if secret.is_empty() {
-        return Err(wrong(&"no secret is in it; make one with: openssl rand -base64 32"));
-    }
-    if secret.len() < SHORTEST_SECRET {
+    let content = std::fs::read(path).map_err(|error| wrong(&error))?;
+    let secret = Secret::parse(&content).map_err(|error| wrong(&error))?;
+    if secret.shortest_len() < SHORTEST_SECRET {
         tracing::warn!("cluster secret shorter than {SHORTEST_SECRET} bytes: it can be guessed");
     }
     warn_if_public("cluster-secret-file", path);
@@ -227,6 +239,19 @@ mod tests {
             assert!(error.contains("no secret is in it"), "{blank:?}: {error}");
         }
         std::fs::write(&path, "the secret of a cluster\n").unwrap();
-        assert_eq!(read_secret(&path).unwrap(), b"the secret of a cluster");
+        let expected = Secret::new("the secret of a cluster").fingerprints();
+        assert_eq!(read_secret(&path).unwrap().fingerprints(), expected);
+    }
+
+    #[test]
+    fn only_a_line_of_dashes_separates_secrets() {
+        let parse = |text: &str| Secret::parse(text.as_bytes()).map(|it| it.fingerprints());
+        let single = |text: &str| Secret::new(text).fingerprints()[0];
+        assert_eq!(parse("wrapped\nsecret\n"), Ok(vec![single("wrapped\nsecret")]));
+        assert_eq!(parse("new\r\n---\r\nold---\n"), Ok(vec![single("new"), single("old---")]));
+        // An empty secret would admit any process.
+        for invalid in ["new\n---\n", "---\nold", "a\n---\n---\nb", &["a"; 5].join("\n---\n")] {
+            assert!(parse(invalid).is_err(), "{invalid:?}");
+        }
     }
 }

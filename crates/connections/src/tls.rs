@@ -249,7 +249,7 @@ fn peer_problem(config: &Config, error: rustls::Error) -> TlsProblem {
 }
 
 /// The certificate of the node, its key, and the authorities of other nodes.
-pub(crate) fn peer_files(config: &Config) -> [Named<'_>; 3] {
+fn peer_files(config: &Config) -> [Named<'_>; 3] {
     [
         Named::of("peer-tls-cert-file", config.peer_tls_cert_file.as_ref()),
         Named::of("peer-tls-key-file", config.peer_tls_key_file.as_ref()),

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_topology::status::Cause;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -34,8 +35,8 @@ use crate::raft::timing::Timing;
 use crate::runtime;
 use crate::security::acceptor::Incoming;
 use crate::security::connection::Connector;
-use crate::security::handshake::Secret;
 use crate::security::identity::{Identity, IdentityHeaders, NodeId, PROTOCOL, Roster};
+use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 use crate::store::NodeStore;
 use crate::watchdog::Watchdog;
@@ -332,6 +333,21 @@ impl Node {
         })
     }
 
+    /// Calls `node` at `address` on a new connection, so that the certificates, the secret and the
+    /// identity are all checked. Returns why that fails, or `None` if the node answers in time.
+    pub fn diagnose<'a>(
+        &'a self,
+        node: NodeId,
+        address: &'a str,
+        within: Duration,
+    ) -> BoxFuture<'a, Option<Cause>> {
+        Box::pin(async move {
+            let diagnosed =
+                tokio::time::timeout(within, self.context.peers.diagnose(node, address));
+            diagnosed.await.unwrap_or(Some(Cause::NoAnswer))
+        })
+    }
+
     /// Sends `body` to another node's [`PeerHandler`], and waits for the answer.
     ///
     /// # Errors
@@ -352,7 +368,11 @@ impl Node {
                 peer.bulk.reconnect(self.context.timing);
                 timed_out(address)
             })?;
-            Ok(reply.map_err(|status| failure(address, &status))??)
+            let reply = reply.map_err(|status| failure(address, &status));
+            if let Err(Error::Refused(refusal)) = &reply {
+                signer.note_refusal(*refusal);
+            }
+            Ok(reply??)
         })
     }
 

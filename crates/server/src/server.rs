@@ -175,10 +175,15 @@ impl Server {
         // Only the first one is kept.
         let _ = self.logging.set(logging);
     }
-    /// Reloads certificates and users. Invalid files change nothing.
+    /// Reloads certificates, the cluster secret and users. Invalid files change nothing.
     fn reload(&self) {
         notify(Progress::Reloading);
         self.tls.reload(&self.config.current());
+        if let Some(node) = self.cluster.as_ref().and_then(|cluster| cluster.node.get())
+            && let Some(path) = &self.config.current().cluster_secret_file
+        {
+            node.options().reload_secret(path);
+        }
         if let Some(path) = &self.config.current().aclfile {
             match self.reload_users() {
                 Ok(()) => tracing::info!(file = %path.display(), "users reloaded"),

@@ -51,6 +51,7 @@
 //! | `redis_view.rs` | answers of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO` |
 //! | `encoding/` | the topology as bytes |
 //! | [`status`] | the answer of `CLUSTER STATUS` |
+//! | `diagnosis.rs` | the reasons why one node cannot connect to another |
 //! | [`shared`] | cluster-wide settings and users |
 //! | [`effects`], [`sealed`] | batches of writes as bytes, between nodes and for `import` |
 //! | [`reserved`] | keys that belong to the nodes, not to clients |
@@ -62,6 +63,7 @@
 
 mod clocks;
 mod database;
+mod diagnosis;
 pub mod effects;
 mod encoding;
 mod error;

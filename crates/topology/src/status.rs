@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::diagnosis::{Cause, Diagnosis};
 use crate::shared::SharedStatus;
 use crate::{ClusterVersion, Outage, ShardId};
 
@@ -48,6 +49,9 @@ pub struct Summary {
     /// Nodes with a copy of data that runs, but cannot replace another one yet.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub behind: BTreeSet<u64>,
+    /// The nodes to which other nodes cannot connect, each with the cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<Diagnosis>,
 }
 
 impl fmt::Display for Summary {

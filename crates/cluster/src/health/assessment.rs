@@ -21,7 +21,7 @@ use aryavarth_topology::{
 use crate::clock::shared_clock::Offset;
 use crate::messages::{Difference, Heartbeat, LeaderReport, SearchState};
 use crate::status::{
-    Condition, Copies, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
+    Condition, Copies, Diagnosis, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
 };
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -146,10 +146,13 @@ impl Evidence<'_> {
             groups.map(|(shard, group)| (shard, self.copies(shard, group))).collect();
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
+        let unreachable = self.diagnoses();
         // A stall comes first, because it explains the missing copies and the outages that it causes.
         let mut problems: Vec<Problem> = self.stalled_nodes().collect();
-        problems.extend(self.outage_problems(&outages));
-        problems.extend(self.node_problems(&copies, &outages));
+        problems.extend(self.outage_problems(&outages, &unreachable));
+        problems.extend(self.node_problems(&copies, &outages, &unreachable));
+        problems.extend(self.refused_connections(&unreachable));
+        problems.extend(self.credential_risks());
         problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
@@ -172,11 +175,12 @@ impl Evidence<'_> {
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
         problems.extend(self.unconfirmed_claims());
+        problems.extend(self.credential_notices());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         // The data and the member list of a replicated server move together.
         let moves = self.mode().choose(moves, moves.min(1));
         let behind = nodes_behind(&copies);
-        Summary { state, moves, problems, outages, behind }
+        Summary { state, moves, problems, outages, behind, unreachable }
     }
 
     /// Returns the cause if the last heartbeat of a node has reported a stall.
@@ -236,7 +240,7 @@ impl Evidence<'_> {
         Some(ShardOutage { shard: shard.0, reason })
     }
 
-    fn outage_problems(&self, outages: &[ShardOutage]) -> Vec<Problem> {
+    fn outage_problems(&self, outages: &[ShardOutage], diagnoses: &[Diagnosis]) -> Vec<Problem> {
         let of = |reason| {
             let shards = outages.iter().filter(move |outage| outage.reason == reason);
             shards.map(|outage| ShardId(outage.shard)).collect::<Vec<_>>()
@@ -246,7 +250,9 @@ impl Evidence<'_> {
         if !stopped.is_empty() {
             let what =
                 format!("{} down: a majority of the copies is missing", self.service(&stopped));
-            problems.push(Problem { what, action: Some(LOST_MAJORITY_ADVICE.to_owned()) });
+            let advice =
+                self.misconfigured_majority_advice(diagnoses).unwrap_or(LOST_MAJORITY_ADVICE);
+            problems.push(Problem { what, action: Some(advice.to_owned()) });
         }
         if !leaderless.is_empty() {
             let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();
@@ -263,6 +269,7 @@ impl Evidence<'_> {
         &self,
         copies: &BTreeMap<ShardId, Copies>,
         outages: &[ShardOutage],
+        diagnoses: &[Diagnosis],
     ) -> Vec<Problem> {
         let mut causes: BTreeMap<(u64, Missing), (usize, Option<u64>)> = BTreeMap::new();
         // The meta group comes last, so that a replicated server reports it only for a node without another problem.
@@ -291,7 +298,11 @@ impl Evidence<'_> {
             causes.entry((node.0, Missing::DiskFull)).or_default();
         }
         let problem = |((node, reason), (count, seconds))| {
-            self.node_problem(node, reason, (count, seconds), outages)
+            let problem = self.node_problem(node, reason, (count, seconds), outages);
+            match diagnoses.iter().find(|it| it.node == node && reason == Missing::Unreachable) {
+                Some(diagnosis) => self.with_cause(problem, diagnosis, outages),
+                None => problem,
+            }
         };
         let reachable = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let of_backups = reachable.filter_map(|(node, heartbeat)| {
@@ -476,7 +487,7 @@ impl Evidence<'_> {
     }
 
     /// Nodes whose repairs have found no intact record yet.
-    fn corrupt_records(&self) -> impl Iterator<Item = Problem> {
+    pub(super) fn corrupt_records(&self) -> impl Iterator<Item = Problem> {
         let corrupt = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.has_corrupt_records && self.is_reachable(**node)
         });
@@ -583,7 +594,7 @@ impl Evidence<'_> {
     }
 
     /// A node with its address.
-    fn name(&self, node: NodeId) -> String {
+    pub(super) fn name(&self, node: NodeId) -> String {
         let address = self.topology.node(node).map(|node| node.client.to_string());
         address.map_or(format!("node {node}"), |at| format!("node {node} ({at})"))
     }

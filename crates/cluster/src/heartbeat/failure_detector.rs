@@ -17,12 +17,13 @@ use aryavarth_topology::{
 use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, lacks_majority};
+use crate::health::causes;
 use crate::heartbeat::may_return;
 use crate::idle_watch::Visit;
 use crate::knowledge::last_seen::leaders;
 use crate::knowledge::{Knowledge, Known, relay, votes_in_meta};
 use crate::meta_group::MetaGroup;
-use crate::status::{Condition, OutageReason, Problem, ShardOutage, Summary};
+use crate::status::{Condition, Diagnosis, OutageReason, Problem, ShardOutage, Summary};
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// After this long without a summary from the leader of the meta group, a node makes its own.
@@ -92,7 +93,7 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
         {
             return;
         }
-        Some(topology) => cut_off(topology),
+        Some(topology) => with_own_probes(cut_off(topology), knowledge.id(), &known),
     };
     let is_well = summary.problems.is_empty() && summary.moves == 0 && known.leaderless.is_empty();
     set_summary(knowledge, &mut known, summary);
@@ -192,7 +193,20 @@ fn cut_off(topology: &Topology) -> Summary {
         problems: vec![problem],
         outages: shards.map(outage).collect(),
         behind: BTreeSet::new(),
+        unreachable: Vec::new(),
     }
+}
+
+/// Adds to the summary of a node that is cut off why it cannot connect to each voter.
+fn with_own_probes(mut summary: Summary, myself: NodeId, known: &Known) -> Summary {
+    for (node, cause) in &known.probes {
+        let Some(member) = known.topology.as_ref().and_then(|it| it.node(*node)) else { continue };
+        let diagnosis = Diagnosis { node: node.0, cause: *cause, observer: myself.0 };
+        let name = format!("node {node} ({})", member.client);
+        summary.problems.push(causes::problem(&name, &diagnosis));
+        summary.unreachable.push(diagnosis);
+    }
+    summary
 }
 
 /// Logs which nodes became unreachable, and which are back.

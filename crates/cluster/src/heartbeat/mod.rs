@@ -15,11 +15,13 @@
 //! | `survey.rs` | the part of a heartbeat that needs a visit of all groups |
 //! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
 //! | `failure_detector.rs` | which nodes answer, which shards have a leader |
+//! | `prober.rs` | finds out why a node does not answer |
 //! | `moved_nodes.rs` | reconnects this node with the others after addresses have changed |
 //! | `service.rs` | the parts of a member that fill heartbeats, or learn from them |
 
 pub(crate) mod failure_detector;
 mod moved_nodes;
+pub(crate) mod prober;
 pub(crate) mod receiver;
 pub(crate) mod sender;
 pub(crate) mod service;

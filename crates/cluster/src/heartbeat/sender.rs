@@ -141,6 +141,7 @@ impl HeartbeatSender {
         let digests = Some(Digests::of(&known));
         let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
         let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
+        let probes = known.probes.iter().map(|(node, cause)| (node.0, *cause)).collect();
         drop(known);
         Heartbeat {
             run: self.service.heartbeats.run,
@@ -166,6 +167,9 @@ impl HeartbeatSender {
             loses_large_packets: self.service.health.loses_large_packets(),
             overdue,
             cut_off_from,
+            probes,
+            secrets: options.secret.fingerprints(),
+            certificates: self.service.context.host.expiring_certificates(),
             lacks_summary,
             stopped: self.stopped_replicas(survey),
             keys: self.keys_of_clients(survey),

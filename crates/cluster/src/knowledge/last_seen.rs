@@ -89,6 +89,9 @@ impl LastSeen {
             it.run == heartbeat.run
                 && it.health() == heartbeat.health()
                 && it.stopped == heartbeat.stopped
+                && it.probes == heartbeat.probes
+                && it.secrets == heartbeat.secrets
+                && it.certificates == heartbeat.certificates
                 && it.differences == heartbeat.differences
                 && it.has_corrupt_records == heartbeat.has_corrupt_records
                 && it.cut_off_from == heartbeat.cut_off_from

@@ -38,7 +38,7 @@ use crate::knowledge::claimants::Claimants;
 use crate::knowledge::last_seen::LastSeen;
 use crate::knowledge::stalled_copies::StalledCopies;
 use crate::messages::Heartbeat;
-use crate::status::Summary;
+use crate::status::{Cause, Summary};
 use crate::timeouts::FAILURE_TIMEOUT;
 use crate::view::{ClusterView, Views};
 
@@ -71,6 +71,8 @@ pub(crate) struct Known {
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
     pub claimants: Claimants,
+    /// Why the last probe of each suspect node has failed.
+    pub probes: BTreeMap<NodeId, Cause>,
     /// Heartbeats that reach only other voters of the meta group.
     pub relayed: Relayed,
     /// When a voter of the meta group last answered.

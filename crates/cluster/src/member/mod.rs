@@ -40,6 +40,7 @@ use crate::files::version_file::VersionFile;
 use crate::health::disk_speed::DiskSpeed;
 use crate::health::local::LocalHealth;
 use crate::health::packet_loss::PacketLossWatcher;
+use crate::heartbeat::prober::PeerProber;
 use crate::heartbeat::sender::{self, HeartbeatSender};
 use crate::heartbeat::service::HeartbeatService;
 use crate::knowledge::{Knowledge, Known};
@@ -288,6 +289,7 @@ impl Member {
         let repairs = &corruption.repairs;
         self.addresses.begin(contacts);
         spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
+        spawn(PeerProber::new(&self.heartbeat).run());
         spawn(ReplicaMaintainer::new(&self.replicas).run());
         spawn(SplitAdopter::new(&self.replicas).run());
         spawn(UsageMeter::new(lifetime, context, node, knowledge, usages).run());

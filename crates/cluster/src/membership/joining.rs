@@ -102,6 +102,20 @@ pub(crate) async fn listen(
     started.inspect_err(|error| tracing::warn!(%error, "peer address not usable")).ok()
 }
 
+/// Listens for a process that has no cluster and no address to ask. If it is a former node that has
+/// lost its volume, its cluster can then distinguish it from a process that is not running.
+pub(crate) async fn listen_until_met(options: &ClusterOptions) -> Option<ProbeListener> {
+    // The process has no identity yet. Its empty list keeps any other process from founding with it.
+    let state = WaitingNode {
+        incarnation: 0,
+        client: options.client.to_string(),
+        listed: BTreeSet::new(),
+        has_keys: false,
+        is_founding: false,
+    };
+    listen(options, Incarnation(0), move || Some(state.clone())).await
+}
+
 pub(crate) async fn ask_all(
     options: &ClusterOptions,
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),

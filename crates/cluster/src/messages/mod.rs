@@ -30,9 +30,10 @@ use aryavarth_topology::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::certificates::ExpiringCertificate;
 use crate::clock::shared_clock::ClockReading;
 use crate::error::NodeError;
-use crate::status::{Missing, Summary};
+use crate::status::{Cause, Missing, Summary};
 
 /// The first byte of requests and responses of nodes.
 const CONTROL: u8 = b'J';
@@ -280,6 +281,15 @@ pub struct Heartbeat {
     /// Those of them that it knows to be running, though their heartbeats do not reach it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cut_off_from: BTreeSet<u64>,
+    /// The nodes to which its probes fail, and why.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub probes: BTreeMap<u64, Cause>,
+    /// The fingerprints of its cluster secrets, in the order of their file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<u32>,
+    /// Its certificates that have expired, or are overdue for renewal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<ExpiringCertificate>,
     /// Whether it asks for the summary, because the leader of the meta group does not answer it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_summary: bool,

@@ -11,8 +11,8 @@ use crate::network::peers::{Load, Peers, failure};
 use crate::proto;
 use crate::raft::timing::{Timeout, Timing};
 use crate::security::connection::Connector;
-use crate::security::handshake::Secret;
 use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NO_NODE};
+use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 
 #[derive(Clone, Debug)]

@@ -181,6 +181,9 @@ async fn serve(
         let is_reported =
             |(at, known): &(Instant, Failure)| *known == failure && at.elapsed() < QUIET;
         let peer = signer.to();
+        if let Failure::Refused(refusal) = &failure {
+            signer.note_refusal(*refusal);
+        }
         match &failure {
             Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {
                 tracing::warn!("node {peer} refuses this node: {refusal}");

@@ -8,10 +8,12 @@
 //! | `listener.rs` | the server: answers the requests of peers |
 //! | `join_request.rs` | the request of a new node to join a cluster |
 //! | `probe.rs` | checks that a new node accepts connections |
+//! | `diagnosis.rs` | classifies the error of a failed call |
 //! | `wire.rs` | conversion between protobuf messages and the types of Raft |
 //! | `codec.rs` | a checksum behind each message |
 
 pub(crate) mod codec;
+pub(crate) mod diagnosis;
 pub(crate) mod join_request;
 pub(crate) mod link;
 pub(crate) mod listener;

@@ -16,6 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_topology::status::Cause;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -29,6 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Response, Status};
 
 use crate::error::{Error, Result};
+use crate::network::diagnosis::{cause_of_refusal, cause_of_status};
 use crate::network::link::{Dial, Link, LinkTimeouts};
 use crate::network::pipe::{self, Messages};
 use crate::proto;
@@ -64,6 +66,11 @@ impl Interceptor for Signer {
 impl Signer {
     pub fn to(&self) -> NodeId {
         self.to
+    }
+
+    /// Records that the peer has refused a call.
+    pub fn note_refusal(&self, refusal: Refusal) {
+        self.identity_headers.roster.note_refusal(self.to, refusal);
     }
 
     /// The identity of the peer that answered, if it is the one that was called.
@@ -340,19 +347,33 @@ impl Peers {
     /// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`].
     pub async fn hello(&self, address: &str, padding: usize) -> Result<Identity> {
         let hello = proto::HelloRequest { padding: vec![0; padding].into() };
-        let reply = self.hello_reply(address, hello).await?;
+        let reply = self.hello_reply(NO_NODE, address, hello).await?;
         let reply = reply.map_err(|status| failure(address, &status))?;
         Ok(self.signer(NO_NODE).verify(reply.metadata())?)
     }
 
-    async fn hello_reply(&self, address: &str, hello: proto::HelloRequest) -> Result<HelloResult> {
+    /// Calls `node` on a new connection, and returns why that fails, or `None` if it succeeds.
+    pub async fn diagnose(&self, node: NodeId, address: &str) -> Option<Cause> {
+        match self.hello_reply(node, address, proto::HelloRequest::default()).await {
+            Ok(Ok(reply)) => self.signer(node).verify(reply.metadata()).err().map(cause_of_refusal),
+            Ok(Err(status)) => Some(cause_of_status(&status)),
+            Err(_) => Some(Cause::Unknown),
+        }
+    }
+
+    async fn hello_reply(
+        &self,
+        to: NodeId,
+        address: &str,
+        hello: proto::HelloRequest,
+    ) -> Result<HelloResult> {
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
             let mut asked = Request::new(hello);
-            self.0.identity_headers.sign(asked.metadata_mut(), NO_NODE);
+            self.0.identity_headers.sign(asked.metadata_mut(), to);
             return Ok(sim_endpoint.hello(address, asked).await.map_err(Box::new));
         }
-        let mut client = self.client(NO_NODE, address, Load::Light)?;
+        let mut client = self.client(to, address, Load::Light)?;
         Ok(client.hello(hello).await.map_err(Box::new))
     }
 
@@ -410,6 +431,6 @@ pub(crate) fn describe(status: &Status) -> String {
     })
 }
 
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+pub(crate) fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
 }

@@ -21,13 +21,14 @@ use tonic::codegen::http::Uri;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::Error;
+use crate::network::diagnosis::no_cluster_status;
 use crate::node::{SHUTDOWN_TIMEOUT, serve};
 use crate::proto::{self, peer_server};
 use crate::raft::timing::Timing;
 use crate::security::acceptor::Incoming;
 use crate::security::connection::Connector;
-use crate::security::handshake::Secret;
 use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, Refusal};
+use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 
 /// Accepts connections at the peer address until it is stopped.
@@ -81,7 +82,7 @@ struct NoNodeYet {
 }
 
 fn no_node<T>() -> Result<T, Status> {
-    Err(Status::unavailable("the process at this address belongs to no cluster yet"))
+    Err(no_cluster_status())
 }
 
 #[tonic::async_trait]

@@ -30,7 +30,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::raft::timing::Timing;
 use crate::security::connection::{Secured, explained};
-use crate::security::handshake::{self, Secret};
+use crate::security::handshake;
+use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 
 /// Maximum number of connections with a pending handshake.

@@ -1,5 +1,6 @@
 //! Encrypted connections between nodes that have proven that they know the cluster's secret.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -17,8 +18,10 @@ use tonic::codegen::{Service, StdError, http::Uri};
 use tonic::transport::server::Connected;
 
 use crate::raft::timing::Timing;
-use crate::security::handshake::{self, Secret};
-use crate::security::tls::{Tls, explain};
+use crate::security::handshake;
+use crate::security::identity::Refusal;
+use crate::security::secret::Secret;
+use crate::security::tls::{Tls, TlsFailure};
 
 /// A connection whose handshake has succeeded.
 pub(crate) struct Secured(Box<TlsStream<TcpStream>>);
@@ -36,8 +39,8 @@ impl Secured {
 /// Replaces a TLS error by one that shows operators the cause.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match inner.map(explain) {
-        Some(text) => io::Error::new(error.kind(), text),
+    match inner.map(TlsFailure::of) {
+        Some(failure) => io::Error::new(error.kind(), failure),
         None => error,
     }
 }
@@ -118,17 +121,26 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, to: Uri) -> Self::Future {
         let host = to.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let connecting = self.tcp.call(to);
-        let (tls, secret) = (self.tls.clone(), self.secret.clone());
+        let Connector { mut tcp, tls, secret } = self.clone();
         Box::pin(async move {
             let name = ServerName::try_from(tls.peer_name().map_or(host, str::to_owned))?;
-            let tcp = connecting.await?.into_inner();
-            let connected = TlsConnector::from(tls.client()).connect(name, tcp).await;
-            let mut stream = connected.map_err(explained)?;
-            // If the peer rejects this node's certificate, the error occurs only here, at the first
-            // read.
-            handshake::call(&mut stream, &secret).await.map_err(explained)?;
-            Ok(TokioIo::new(Secured::new(stream.into())))
+            // The peer closes the connection after a wrong proof, so each secret needs a new one.
+            let keys = secret.keys();
+            for key in keys.iter() {
+                poll_fn(|context| tcp.poll_ready(context)).await?;
+                let socket = tcp.call(to.clone()).await?.into_inner();
+                let connected =
+                    TlsConnector::from(tls.client()).connect(name.clone(), socket).await;
+                let mut stream = connected.map_err(explained)?;
+                // If the peer rejects this node's certificate, the error occurs only here, at the
+                // first read.
+                match handshake::call(&mut stream, key).await {
+                    Ok(()) => return Ok(TokioIo::new(Secured::new(stream.into()))),
+                    Err(error) if Refusal::from_io_error(&error) == Some(Refusal::WrongSecret) => {}
+                    Err(error) => return Err(StdError::from(explained(error))),
+                }
+            }
+            Err(StdError::from(handshake::wrong_secret()))
         })
     }
 }

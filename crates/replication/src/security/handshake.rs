@@ -11,10 +11,11 @@
 //! The channel key is exported from the TLS session (RFC 5705, RFC 9266), so it differs on every connection. A
 //! recorded proof is not valid on any other connection. An attacker between two nodes cannot relay a proof either: its
 //! connections to the two nodes are separate sessions with different keys.
+//!
+//! A node that has [several secrets](crate::security::secret) accepts a proof of any of them, and answers with a proof
+//! of the same one.
 
-use std::fmt;
 use std::io;
-use std::sync::Arc;
 
 use hmac::{Hmac, Mac};
 use rustls::ConnectionCommon;
@@ -24,6 +25,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
 use crate::security::identity::Refusal;
+use crate::security::secret::{Key, Secret};
 
 /// Length of a proof in bytes.
 const PROOF_LENGTH: usize = 32;
@@ -32,36 +34,15 @@ const REFUSED: [u8; PROOF_LENGTH] = [0; PROOF_LENGTH];
 /// The label under which the channel key is exported (RFC 5705).
 const LABEL: &[u8] = b"EXPORTER-aryavarth-peer";
 
-/// The cluster's secret, which only its nodes know. Never printed.
-#[derive(Clone)]
-pub struct Secret(Arc<[u8]>);
-
-impl Secret {
-    /// The secret with these bytes.
-    pub fn new(bytes: impl Into<Vec<u8>>) -> Secret {
-        Secret(bytes.into().into())
-    }
-
-    /// Whether the cluster has no secret, so any process passes this check.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
+impl Key {
     fn proof(&self, end: End, channel: &[u8; 32]) -> Hmac<Sha256> {
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
+        let mut mac = self.mac();
         mac.update(match end {
             End::Caller => b"caller",
             End::Called => b"called",
         });
         mac.update(channel);
         mac
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 
@@ -78,7 +59,7 @@ enum End {
 /// [`Refusal::WrongSecret`] inside an [`io::Error`], or the error that broke the connection.
 pub(crate) async fn call(
     stream: &mut client::TlsStream<TcpStream>,
-    secret: &Secret,
+    secret: &Key,
 ) -> io::Result<()> {
     let channel = channel_key(stream.get_ref().1)?;
     let proof = secret.proof(End::Caller, &channel).finalize().into_bytes();
@@ -103,20 +84,26 @@ pub(crate) async fn answer(
     let channel = channel_key(stream.get_ref().1)?;
     let mut claimed = [0; PROOF_LENGTH];
     stream.read_exact(&mut claimed).await?;
-    let verified = verify(&secret.proof(End::Caller, &channel), &claimed);
-    let answer = match &verified {
-        Ok(()) => secret.proof(End::Called, &channel).finalize().into_bytes().into(),
-        Err(_) => REFUSED,
+    let keys = secret.keys();
+    let proven =
+        keys.iter().find(|key| verify(&key.proof(End::Caller, &channel), &claimed).is_ok());
+    let answer = match proven {
+        Some(key) => key.proof(End::Called, &channel).finalize().into_bytes().into(),
+        None => REFUSED,
     };
     stream.write_all(&answer).await?;
     stream.flush().await?;
-    verified
+    proven.map(drop).ok_or_else(wrong_secret)
+}
+
+pub(crate) fn wrong_secret() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, Refusal::WrongSecret)
 }
 
 fn verify(expected: &Hmac<Sha256>, claimed: &[u8; PROOF_LENGTH]) -> io::Result<()> {
     // Compares in constant time.
     let verified = expected.clone().verify_slice(claimed);
-    verified.map_err(|_| io::Error::new(io::ErrorKind::PermissionDenied, Refusal::WrongSecret))
+    verified.map_err(|_| wrong_secret())
 }
 
 fn channel_key<Data>(session: &ConnectionCommon<Data>) -> io::Result<[u8; 32]> {
@@ -129,13 +116,14 @@ mod tests {
 
     #[test]
     fn a_proof_holds_for_one_end_of_one_connection_and_one_secret() {
-        let secret = Secret::new("open sesame");
+        let keys = Secret::new("open sesame").keys();
+        let secret = &keys[0];
         let proof: [u8; 32] = secret.proof(End::Caller, &[1; 32]).finalize().into_bytes().into();
         assert!(verify(&secret.proof(End::Caller, &[1; 32]), &proof).is_ok());
         for other in [
             secret.proof(End::Called, &[1; 32]),
             secret.proof(End::Caller, &[2; 32]),
-            Secret::new("open barley").proof(End::Caller, &[1; 32]),
+            Secret::new("open barley").keys()[0].proof(End::Caller, &[1; 32]),
         ] {
             let error = verify(&other, &proof).unwrap_err();
             assert_eq!(Refusal::from_io_error(&error), Some(Refusal::WrongSecret));

@@ -128,6 +128,8 @@ pub struct Roster {
     voters: Arc<RwLock<BTreeSet<NodeId>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
     excluded: Arc<RwLock<BTreeSet<NodeId>>>,
+    /// Nodes at whose address a process of another cluster has answered.
+    foreign: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
 impl Roster {
@@ -194,6 +196,19 @@ impl Roster {
     /// peer knows the secret.
     pub fn mistaken_for(&self) -> Option<(ClusterId, NodeId)> {
         self.mistaken_for.get().copied()
+    }
+
+    /// Returns the nodes at whose address a process of another cluster has answered since the last
+    /// call. Such a process may exit right after its answer, before anything else can observe it.
+    pub fn take_foreign(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut *self.foreign.write())
+    }
+
+    /// Records that a call to `node` was refused, for [`take_foreign`](Roster::take_foreign).
+    pub(crate) fn note_refusal(&self, node: NodeId, refusal: Refusal) {
+        if refusal == Refusal::AnotherCluster {
+            self.foreign.write().insert(node);
+        }
     }
 
     fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {

@@ -7,6 +7,7 @@
 //! | file | content |
 //! |---|---|
 //! | `tls.rs` | TLS with certificates, or with a random key |
+//! | `secret.rs` | the cluster's secret, or several during a rotation |
 //! | `handshake.rs` | proof that both nodes know the cluster's secret |
 //! | `connection.rs` | encrypted connections; opens them |
 //! | `acceptor.rs` | accepts connections, and limits those that have not proven the secret |
@@ -16,4 +17,5 @@ pub(crate) mod acceptor;
 pub(crate) mod connection;
 pub(crate) mod handshake;
 pub(crate) mod identity;
+pub(crate) mod secret;
 pub(crate) mod tls;

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_topology::status::Cause;
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
@@ -221,8 +222,57 @@ impl Tls {
     }
 }
 
-/// The cause of a failed TLS handshake, and what to do about it.
-pub(crate) fn explain(error: &Error) -> String {
+/// A failed TLS handshake, with a cause for the status and an explanation for the log.
+#[derive(Debug, thiserror::Error)]
+#[error("{explanation}")]
+pub(crate) struct TlsFailure {
+    cause: Cause,
+    explanation: String,
+}
+
+impl TlsFailure {
+    pub(crate) fn of(error: &Error) -> TlsFailure {
+        TlsFailure { cause: classify(error), explanation: explain(error) }
+    }
+
+    pub(crate) fn cause(&self) -> Cause {
+        self.cause
+    }
+}
+
+/// Classifies a failed TLS handshake from the point of view of the caller.
+fn classify(error: &Error) -> Cause {
+    match error {
+        Error::InvalidCertificate(
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. },
+        ) => Cause::CertificateExpired,
+        Error::InvalidCertificate(_) => Cause::CertificateRejected,
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            Cause::ObserverCertificateExpired
+        }
+        // An authority with a known name but another key causes `DecryptError`.
+        Error::AlertReceived(
+            AlertDescription::UnknownCA
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::DecryptError,
+        ) => Cause::ObserverCertificateRejected,
+        Error::PeerIncompatible(_)
+        | Error::AlertReceived(
+            AlertDescription::HandshakeFailure | AlertDescription::CertificateRequired,
+        ) => Cause::TlsMismatch,
+        Error::InvalidMessage(_) => Cause::NotANode,
+        _ => Cause::Unknown,
+    }
+}
+
+/// Describes a failed TLS handshake, and what to do about it.
+fn explain(error: &Error) -> String {
     let expired = |when: String| {
         format!(
             "the peer's certificate expired{when}: renew its `peer-tls-cert-file` and reload there (SIGHUP)"

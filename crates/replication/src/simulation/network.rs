@@ -514,5 +514,7 @@ impl SimRoute {
 }
 
 fn nobody() -> Status {
-    Status::unavailable("connection refused")
+    let mut status = Status::unavailable("connection refused");
+    status.set_source(Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionRefused)));
+    status
 }

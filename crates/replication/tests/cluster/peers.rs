@@ -8,6 +8,7 @@ use aryavarth_replication::testing::SimStore;
 use aryavarth_replication::{
     Certificates, ClusterId, Error, Incarnation, NodeConfig, NodeId, Refusal, Secret, Timing, Tls,
 };
+use aryavarth_topology::status::Cause;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 
@@ -20,6 +21,49 @@ async fn start(config: NodeConfig) -> Process {
 async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Identity, Error> {
     let (node, address) = (from.node(), to.address());
     from.run(async move { node.hello(&address).await }).await
+}
+
+/// Returns why `from` cannot connect to the node `expected` at the address of `to`.
+async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<Cause> {
+    let node = from.node();
+    let address = to.address();
+    from.run(async move { node.diagnose(NodeId(expected), &address, TIMEOUT).await }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
+    let cluster = Cluster::on_sockets(1).await;
+    let member = &cluster.processes[0];
+    type Change = fn(&mut NodeConfig);
+    let cases: [(Change, Option<Cause>); 7] = [
+        (|_| {}, None),
+        (|config| config.secret = Secret::parse(b"new\n---\nopen sesame").unwrap(), None),
+        (|config| config.secret = Secret::new("guess"), Some(Cause::WrongSecret)),
+        (|config| config.identity.cluster = ClusterId(2), Some(Cause::AnotherCluster)),
+        (|config| config.identity.node = NodeId(9), Some(Cause::AnotherNode)),
+        (|config| config.identity.incarnation = Incarnation(77), Some(Cause::AnotherDirectory)),
+        (|config| config.tls = Some(certificates().0), Some(Cause::TlsMismatch)),
+    ];
+    for (place, (change, expected)) in (3..).zip(cases) {
+        let mut config = cluster.config(2);
+        change(&mut config);
+        config.listen = cluster.config(place).listen;
+        let other = start(config).await;
+        assert_eq!(diagnose(member, 2, &other).await, expected);
+        if expected != Some(Cause::AnotherNode) {
+            assert_eq!(diagnose(&other, 1, member).await, expected, "in the other direction");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_finds_whose_certificate_is_rejected() {
+    let (ours, foreign) = certificates();
+    let cluster = Cluster::on_sockets_with(1, Some(ours), without_timeouts()).await;
+    let member = &cluster.processes[0];
+    let other = start(NodeConfig { tls: Some(foreign), ..cluster.config(2) }).await;
+    assert_eq!(diagnose(member, 2, &other).await, Some(Cause::CertificateRejected));
+    assert_eq!(diagnose(&other, 1, member).await, Some(Cause::ObserverCertificateRejected));
 }
 
 #[tokio::test(flavor = "multi_thread")]

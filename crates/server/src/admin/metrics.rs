@@ -545,5 +545,15 @@ fn of_certificates(page: &mut Page<'_>, files: &[(&str, Expiry)]) -> fmt::Result
         let labels = [("setting", *setting)];
         ConstGauge::new(expiry.at.as_secs()).encode(family.encode_family(&labels)?)?;
     }
+    let mut family = page.describe(
+        "aryavarth_certificate_warning",
+        "Time from which the certificate in that file is overdue for renewal, since 1970",
+        seconds,
+        MetricType::Gauge,
+    )?;
+    for (setting, expiry) in files {
+        let labels = [("setting", *setting)];
+        ConstGauge::new(expiry.warn_from.as_secs()).encode(family.encode_family(&labels)?)?;
+    }
     Ok(())
 }

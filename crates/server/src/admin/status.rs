@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_cluster::clock;
+use aryavarth_cluster::status::Problem;
+use aryavarth_cluster::{ExpiringCertificate, clock};
 use aryavarth_connections::clients::{Clients, ConnectionEvent};
 use aryavarth_connections::stats::Stats;
 use aryavarth_connections::tls::Tls;
@@ -98,7 +99,12 @@ fn certificates(tls: &Tls) -> Value {
     let files = tls.expiries().all();
     let own = files.iter().find(|(setting, _)| *setting == "tls-cert-file");
     let file = |(setting, expiry): &(&str, Expiry)| json!({ "setting": setting, "file": expiry.path, "expires": expiry.at.as_secs() });
+    let problem = |certificate: &ExpiringCertificate| {
+        let Problem { what, action } = certificate.problem();
+        json!({ "what": what, "action": action, "expired": certificate.has_expired })
+    };
     json!({
+        "problems": tls.expiries().expiring().iter().map(problem).collect::<Vec<_>>(),
         "certificate_expires": own.map(|(_, expiry)| expiry.at.as_secs()),
         "certificates": files.iter().map(file).collect::<Vec<_>>(),
     })

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use aryavarth_cluster::{Host, Later, NodeError, Policy, SearchState};
+use aryavarth_cluster::{ExpiringCertificate, Host, Later, NodeError, Policy, SearchState};
 use aryavarth_replication::{Messages, Timing, Watchdog};
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
@@ -53,6 +53,10 @@ impl Host for ServerHost {
             Some(server) => Arc::clone(&server.watchdog),
             None => Arc::new(Watchdog::for_node(Timing::default())),
         }
+    }
+
+    fn expiring_certificates(&self) -> Vec<ExpiringCertificate> {
+        self.0.upgrade().map(|server| server.tls.expiries().expiring()).unwrap_or_default()
     }
 
     fn policy(&self) -> Policy {

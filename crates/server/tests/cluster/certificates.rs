@@ -8,6 +8,9 @@ use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::load::Load;
+use crate::unreachable_nodes::{
+    add_admin_endpoint, await_cause, await_no_problems, http_get, problems,
+};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
@@ -18,7 +21,12 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
+        Authority::valid_until(4000)
+    }
+
+    fn valid_until(year: i32) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().unwrap();
@@ -123,6 +131,11 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     std::thread::sleep((valid + Duration::from_secs(2)).saturating_sub(begun.elapsed()));
     cluster.await_log(0, "certificate has expired", 1);
     assert!(cluster.log(0).contains("0.pem"), "{}", cluster.log(0));
+    cluster.await_status(1, "the status hides the expiry", |status| {
+        status["state"] == "at-risk"
+            && problems(status).matches("peer-tls-cert-file expired on").count() == 3
+    });
+    let id = cluster.id(2);
     // Connections that are open go on.
     load.await_more(300);
     cluster.kill(2);
@@ -130,13 +143,62 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     // Each side has an expired certificate, so it depends on who is the first to check.
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
     eventually("a reason is logged", || reasons.iter().any(|it| cluster.count_in_log(0, it) > 0));
+    await_cause(&cluster, 0, id, "certificate-expired", "renew `peer-tls-cert-file`");
     for node in 0..3 {
         files.issue(&cluster, node, &authority, YEAR);
     }
     reload(&cluster);
-    cluster.await_healthy();
+    await_no_problems(&cluster);
     load.await_more(300);
     load.judge(&cluster);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn the_status_follows_each_reloaded_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
+    let files = Files(directory.path().to_owned());
+    let mut cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Shipped);
+    for node in 0..3 {
+        files.trust(node, &[&authority]);
+        files.issue(&cluster, node, &authority, YEAR);
+    }
+    // The files with the number 9 are those of the first node's port for clients.
+    files.issue_for("localhost", 9, &authority, YEAR);
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let port = aryavarth_testkit::free_port(cluster.address(0).rsplit_once(':').unwrap().0);
+    cluster.configure(0, &["--tls-port", &port.to_string(), "--tls-auth-clients", "no"]);
+    cluster.configure(0, &["--tls-cert-file", &path("9.pem"), "--tls-key-file", &path("9.key")]);
+    let admin = add_admin_endpoint(&mut cluster, 0);
+    let mut cluster = cluster.secured_by(directory.path()).begun();
+    let expect = |state: &str, remark: &str| {
+        reload(&cluster);
+        cluster.await_status(2, remark, |it| it["state"] == state && problems(it).contains(remark));
+    };
+
+    files.issue_for("localhost", 9, &authority, YEAR / 52);
+    expect("ok", "in tls-cert-file expires on");
+    files.issue_for("localhost", 9, &authority, Duration::ZERO);
+    expect("at-risk", "in tls-cert-file expired on");
+    assert!(http_get(&admin, "/status").contains(r#""expired":true"#));
+    assert!(http_get(&admin, "/metrics").contains("aryavarth_certificate_warning_seconds{"));
+    files.issue_for("localhost", 9, &authority, YEAR);
+
+    // An expired authority matters only if no valid one is beside it.
+    let expired = Authority::valid_until(2001);
+    files.trust(1, &[&expired]);
+    expect("at-risk", "in peer-tls-ca-cert-file expired on");
+    files.trust(1, &[&expired, &authority]);
+    reload(&cluster);
+    await_no_problems(&cluster);
+
+    // A node whose certificate names another host still sends heartbeats, but receives no entries.
+    let id = cluster.id(2);
+    files.issue_for("10.1.2.3", 2, &authority, YEAR);
+    cluster.kill(2);
+    cluster.run(2);
+    await_cause(&cluster, 0, id, "certificate-rejected", "a certificate for its peer address");
 }
 
 #[test]

@@ -56,12 +56,14 @@ mod samples;
 mod scans;
 mod search;
 mod search_leaders;
+mod secret_rotation;
 mod sentinel;
 #[path = "../support/small_disk.rs"]
 mod small_disk;
 mod stalls;
 mod thirty_nodes;
 mod transactions;
+mod unreachable_nodes;
 mod unreliable_connections;
 mod upgrades;
 mod wrong_directories;

@@ -11,7 +11,7 @@ use aryavarth_topology::{
 use crate::health::assessment::Evidence;
 use crate::knowledge::last_seen::leaders;
 use crate::messages::{Heartbeat, LeaderReport};
-use crate::status::{Condition, Missing, OutageReason, Summary};
+use crate::status::{Cause, Condition, Missing, OutageReason, Summary};
 
 /// Three nodes and their reports. Node 1 leads the meta group and both shards.
 struct Reports {
@@ -142,6 +142,30 @@ fn each_advice_after_a_lost_majority_names_the_recovery() {
     let actions: Vec<String> = problems.into_iter().filter_map(|it| it.action).collect();
     assert_eq!(actions.len(), 3, "{actions:?}");
     assert!(actions.iter().all(|it| it.contains("`aryavarth cluster recover`")), "{actions:?}");
+}
+
+#[test]
+fn a_wiped_node_is_to_be_removed_only_while_the_others_have_all_data() {
+    let advice = |seen: &Reports| format!("{:?}", seen.summary().problems);
+    let mut seen = three();
+    seen.silent.insert(NodeId(3), Duration::from_secs(12));
+    // The more informative of two findings counts.
+    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, Cause::NoAnswer);
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().probes.insert(3, Cause::NoCluster);
+    assert!(advice(&seen).contains("run `aryavarth cluster remove 3 --lost`"), "{}", advice(&seen));
+    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, Cause::NoCluster);
+    seen.silent.insert(NodeId(2), Duration::from_secs(12));
+    assert!(advice(&seen).contains("original data directory"), "{}", advice(&seen));
+    assert!(!advice(&seen).contains("--lost"), "{}", advice(&seen));
+}
+
+#[test]
+fn an_unreachable_node_delays_the_end_of_a_rotation() {
+    let mut seen = three();
+    seen.heartbeats.values_mut().for_each(|heartbeat| heartbeat.secrets = vec![2, 1]);
+    assert!(describe(&seen.summary()).contains("all nodes have the same first secret"));
+    seen.silent.insert(NodeId(3), Duration::from_secs(12));
+    assert!(describe(&seen.summary()).contains("not yet first on node 3\n"));
 }
 
 #[test]

@@ -40,7 +40,11 @@ fn begin(place: &Place, until: Interrupted) {
         return;
     }
     let store = place.open_store();
-    let host: Arc<dyn Host> = Arc::new(FakeHost { lost_after: None, ended: Default::default() });
+    let host: Arc<dyn Host> = Arc::new(FakeHost {
+        lost_after: None,
+        ended: Default::default(),
+        certificates: Default::default(),
+    });
     let options = Arc::new(place.options());
     let context = NodeContext {
         options,

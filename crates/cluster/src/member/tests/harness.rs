@@ -29,6 +29,7 @@ pub const DIRECTORY: &str = "/node";
 pub struct FakeHost {
     pub lost_after: Option<Duration>,
     pub ended: Mutex<Option<String>>,
+    pub certificates: Mutex<Vec<crate::ExpiringCertificate>>,
 }
 
 impl Host for FakeHost {
@@ -66,6 +67,10 @@ impl Host for FakeHost {
 
     fn watchdog(&self) -> Arc<Watchdog> {
         Arc::new(Watchdog::for_node(Timing::default()))
+    }
+
+    fn expiring_certificates(&self) -> Vec<crate::ExpiringCertificate> {
+        self.certificates.lock().clone()
     }
 
     fn restricts_clients(&self) -> bool {
@@ -201,7 +206,11 @@ impl<'w> Place<'w> {
     /// As `start`, with an open store.
     pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running<'w>, NodeError> {
         let shards = Arc::<LocalShards>::default();
-        let host = Arc::new(FakeHost { lost_after: self.lost_after, ended: Mutex::default() });
+        let host = Arc::new(FakeHost {
+            lost_after: self.lost_after,
+            ended: Mutex::default(),
+            certificates: Mutex::default(),
+        });
         let context = NodeContext {
             options: Arc::new(self.options()),
             store: store.clone(),

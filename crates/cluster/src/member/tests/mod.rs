@@ -1,6 +1,7 @@
 //! Nodes in one process: simulated time, disks and network, and no clients.
 
 mod assessment;
+mod causes;
 mod copies;
 mod forks;
 mod founding;

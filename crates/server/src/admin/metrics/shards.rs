@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_cluster::status::Condition;
+use aryavarth_cluster::status::{Condition, Diagnosis};
 use aryavarth_cluster::{Clustered, Standings};
 use aryavarth_replication::{
     EntryId, EntryIndex, GroupStatus, MemberStatus, Role, SnapshotProgress,
@@ -50,6 +50,7 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
         None,
         is_ok,
     )?;
+    of_unreachable_nodes(page, &view.summary.unreachable)?;
     page.gauge("aryavarth_cluster_node", "The number of this node", None, node.0)?;
     page.gauge("aryavarth_cluster_nodes", "Nodes known", None, topology.nodes().len() as u64)?;
     page.gauge(
@@ -58,6 +59,17 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
         None,
         topology.epoch().0,
     )
+}
+
+fn of_unreachable_nodes(page: &mut Page<'_>, diagnoses: &[Diagnosis]) -> fmt::Result {
+    let help = "1 for each node to which other nodes cannot connect, with the cause";
+    let mut family =
+        page.describe("aryavarth_cluster_unreachable", help, None, MetricType::Gauge)?;
+    for Diagnosis { node, cause, .. } in diagnoses {
+        let labels = [("node", node.to_string()), ("cause", cause.to_string())];
+        family.encode_family(&labels)?.encode_gauge(&1_u64)?;
+    }
+    Ok(())
 }
 
 fn of_clock(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {

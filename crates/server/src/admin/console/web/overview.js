@@ -30,6 +30,7 @@ function condition(status) {
   if (status.trouble?.kind === "backup" && state !== "down") return badge("not backed up", "warn");
   if (status.trouble && status.trouble.kind !== "backup") return badge({ "disk-full": "disk full", stalled: "stalled" }[status.trouble.kind] ?? "read-only", "bad");
   if (status.cluster && state !== "ok") return state === "at-risk" ? badge("at risk", "warn") : badge("down", "bad");
+  if (status.tls?.problems.some(({ expired }) => expired)) return badge("certificate expired", "bad");
   return badge("healthy", "good");
 }
 
@@ -57,7 +58,8 @@ function keysOf(cluster) {
 
 // `cluster` is the answer of CLUSTER STATUS, once it has arrived.
 function summary(status, nodes, cluster) {
-  const problems = clusterProblems(status.cluster?.summary);
+  // The summary of a cluster includes the certificates of all its nodes.
+  const problems = clusterProblems(status.cluster?.summary ?? status.tls);
   if (status.trouble) problems.unshift(h("li", null, status.trouble.detail));
   const role = status.cluster ? `Node ${status.cluster.node ?? "without a cluster"}` : "Single server";
   const { store, clients } = status;

@@ -1,0 +1,68 @@
+//! Certificates that need the attention of an operator, as a server reports them in its heartbeats
+//! and on its admin endpoint.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use crate::status::Problem;
+
+/// How an operator makes a server read its certificates and its cluster secret again.
+pub(crate) const RELOAD: &str = "`systemctl reload aryavarth`, or SIGHUP";
+/// The last second of the year 9999, after which dates cannot be formatted.
+const LAST_DATE: u64 = 253_402_300_799;
+
+/// A file with certificates, named by its purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CertificateFile {
+    /// The certificate that the server presents to clients.
+    Server,
+    /// The authorities of clients' certificates.
+    ClientAuthorities,
+    /// The certificate that a node presents to other nodes.
+    Peer,
+    /// The authorities of other nodes' certificates.
+    PeerAuthorities,
+}
+
+impl CertificateFile {
+    /// Returns the name of the setting that has the path of the file.
+    pub fn setting(self) -> &'static str {
+        match self {
+            CertificateFile::Server => "tls-cert-file",
+            CertificateFile::ClientAuthorities => "tls-ca-cert-file",
+            CertificateFile::Peer => "peer-tls-cert-file",
+            CertificateFile::PeerAuthorities => "peer-tls-ca-cert-file",
+        }
+    }
+}
+
+/// A certificate in use that has expired, or is overdue for renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiringCertificate {
+    pub file: CertificateFile,
+    /// The end of its validity, in seconds since 1970.
+    pub expires: u64,
+    /// Whether that time has passed by the clock of the server that uses the certificate.
+    pub has_expired: bool,
+}
+
+impl ExpiringCertificate {
+    /// Describes the certificate and its remedy for an operator.
+    pub fn problem(&self) -> Problem {
+        let setting = self.file.setting();
+        let expires = UNIX_EPOCH + Duration::from_secs(self.expires.min(LAST_DATE));
+        let date = httpdate::fmt_http_date(expires);
+        let verb = if self.has_expired { "expired" } else { "expires" };
+        let caution = match self.file {
+            CertificateFile::Peer if self.has_expired => {
+                "; restart no node before that, because it could not reconnect"
+            }
+            _ => "",
+        };
+        Problem {
+            what: format!("the certificate in {setting} {verb} on {date}"),
+            action: Some(format!("renew it, and reload ({RELOAD}){caution}")),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Explains why nodes are unreachable, and names the command that brings each one back.
+//!
+//! The input is what the reachable nodes have found with their probes (`heartbeat/prober.rs`), and
+//! have reported in their heartbeats. A failed connection has two ends, and neither node can know
+//! which of them is misconfigured. So the texts name the observer as well as the unreachable node.
+
+use std::collections::BTreeMap;
+
+use aryavarth_topology::{NodeId, Reachability};
+
+use crate::certificates::RELOAD;
+use crate::health::assessment::{Evidence, lacks_majority};
+use crate::status::{Cause, Diagnosis, Problem, ShardOutage};
+
+/// Maximum number of problems about nodes that run, but do not accept a connection.
+const MAX_REFUSALS: usize = 8;
+
+/// Replaces the advice to recover if the nodes of the missing majority are all still running.
+const MISCONFIGURED_MAJORITY_ADVICE: &str = "the missing nodes are running but cannot connect, so \
+    no recovery is needed: correct the settings as described below";
+
+/// What the cluster can do about a node whose data does not return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastResort {
+    /// The other nodes have all data, so the node can be removed.
+    Remove,
+    /// The node may have data that no other node has.
+    Wait,
+    /// A majority is missing, so only a recovery helps.
+    Recover,
+}
+
+impl Evidence<'_> {
+    /// Returns the most informative finding about each node. For a node that is not unreachable,
+    /// only a misconfiguration counts: other failures are transient, or concern a removed node whose
+    /// address has been reused.
+    pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
+        let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
+        let mut best: BTreeMap<u64, Diagnosis> = BTreeMap::new();
+        for (observer, heartbeat) in observers {
+            for (&node, &cause) in &heartbeat.probes {
+                let found = Diagnosis { node, cause, observer: observer.0 };
+                let kept = best.entry(node).or_insert(found);
+                if cause < kept.cause {
+                    *kept = found;
+                }
+            }
+        }
+        let counts = |it: &Diagnosis| {
+            let is_member = self.topology.node(NodeId(it.node)).is_some();
+            is_member && (self.is_unreachable(NodeId(it.node)) || it.cause.is_misconfiguration())
+        };
+        best.into_values().filter(counts).collect()
+    }
+
+    fn is_unreachable(&self, node: NodeId) -> bool {
+        self.node_reachability.get(&node) == Some(&Reachability::Unreachable)
+    }
+
+    /// Adds the cause to the problem of an unreachable node, and replaces the advice to start the
+    /// node unless that is indeed the remedy.
+    pub(super) fn with_cause(
+        &self,
+        problem: Problem,
+        diagnosis: &Diagnosis,
+        outages: &[ShardOutage],
+    ) -> Problem {
+        let last_resort = if lacks_majority(outages) {
+            LastResort::Recover
+        } else if !outages.is_empty() || self.corrupt_records().next().is_some() {
+            LastResort::Wait
+        } else {
+            LastResort::Remove
+        };
+        Problem {
+            what: format!("{}; {}", problem.what, describe(diagnosis)),
+            action: advise(diagnosis, last_resort).or(problem.action),
+        }
+    }
+
+    /// Returns the problems of nodes that reject connections without counting as unreachable: their
+    /// own connections still work, or they have been away for so long that they were removed.
+    pub(super) fn refused_connections(&self, diagnoses: &[Diagnosis]) -> Vec<Problem> {
+        let others = diagnoses.iter().filter(|it| !self.is_unreachable(NodeId(it.node)));
+        others.take(MAX_REFUSALS).map(|it| problem(&self.name(NodeId(it.node)), it)).collect()
+    }
+
+    /// Returns the advice for a lost majority if only misconfigurations have caused it. A recovery
+    /// would then discard acknowledged writes for no reason.
+    pub(super) fn misconfigured_majority_advice(
+        &self,
+        diagnoses: &[Diagnosis],
+    ) -> Option<&'static str> {
+        let is_misconfigured = |node: NodeId| {
+            diagnoses.iter().any(|it| it.node == node.0 && it.cause.is_misconfiguration())
+        };
+        let nodes = self.topology.nodes().map(|node| node.id);
+        let mut missing = nodes.filter(|node| self.is_unreachable(*node)).peekable();
+        let applies = missing.peek().is_some() && missing.all(is_misconfigured);
+        applies.then_some(MISCONFIGURED_MAJORITY_ADVICE)
+    }
+}
+
+/// Returns a diagnosis as a problem of its own. `name` is the node with its address. The advice
+/// never includes a removal, because the caller does not know whether the node's data is needed.
+pub(crate) fn problem(name: &str, diagnosis: &Diagnosis) -> Problem {
+    Problem {
+        what: format!("{name}: {}", describe(diagnosis)),
+        action: advise(diagnosis, LastResort::Wait),
+    }
+}
+
+fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
+    match cause {
+        Cause::NoCluster => {
+            "its process is running, but has an empty data directory and waits for a cluster".into()
+        }
+        Cause::AnotherCluster => "the process that last answered at its peer address belongs to \
+                                  another cluster, so clients may find two clusters"
+            .into(),
+        Cause::AnotherNode => "another node of this cluster answers at its peer address".into(),
+        Cause::AnotherDirectory => "its process is running with another data directory".into(),
+        Cause::WrongSecret => {
+            format!("it is running, but its cluster secret differs from that of node {observer}")
+        }
+        Cause::IncompatibleRelease => {
+            format!("it is running a release that is incompatible with that of node {observer}")
+        }
+        Cause::TlsMismatch => {
+            format!("it is running, but either it or node {observer} has no peer certificate")
+        }
+        Cause::CertificateExpired => {
+            "it is running, but its peer certificate has expired or is not valid yet".into()
+        }
+        Cause::CertificateRejected => {
+            format!("it is running, but node {observer} rejects its peer certificate")
+        }
+        Cause::ObserverCertificateExpired => format!(
+            "it is running, but rejects the peer certificate of node {observer} as expired or not \
+             valid yet"
+        ),
+        Cause::ObserverCertificateRejected => {
+            format!("it is running, but rejects the peer certificate of node {observer}")
+        }
+        Cause::NotANode => "a program that is not a node listens at its peer address".into(),
+        Cause::NoHeartbeats => {
+            format!("it accepts connections, but its heartbeats do not reach node {observer}")
+        }
+        Cause::ConnectionRefused => "its peer address refuses connections".into(),
+        Cause::NoAnswer => "its peer address does not answer".into(),
+        Cause::Unknown => "connections to its peer address fail".into(),
+    }
+}
+
+/// Returns the remedy for a cause, or `None` if the node only needs to be started.
+fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
+    let &Diagnosis { node, cause, observer } = diagnosis;
+    let remove = format!("`aryavarth cluster remove {node} --lost`");
+    let or_give_up = |remedy: &str| match last_resort {
+        LastResort::Remove => format!("{remedy}; if it will not come back: {remove}"),
+        LastResort::Wait => remedy.to_owned(),
+        LastResort::Recover => format!(
+            "{remedy}; if no majority can return with its data, run `aryavarth cluster recover`"
+        ),
+    };
+    let restore = "restart it with its original data directory";
+    let renew = |node: u64| {
+        format!(
+            "check the clocks, renew `peer-tls-cert-file` on node {node}, and reload ({RELOAD})"
+        )
+    };
+    let trust = |owner: u64, verifier: u64| {
+        format!(
+            "give node {owner} a certificate for its peer address from an authority in the \
+             `peer-tls-ca-cert-file` of node {verifier}, and reload both ({RELOAD})"
+        )
+    };
+    Some(match (cause, last_resort) {
+        (Cause::NoCluster, LastResort::Remove) => format!(
+            "if its data is lost, run {remove}, so that it can join as a new node; if its volume is \
+             merely not mounted, {restore}"
+        ),
+        (Cause::AnotherCluster | Cause::AnotherDirectory, LastResort::Remove) => format!(
+            "stop that process; if the data of node {node} is lost, run {remove} and start it with \
+             an empty directory and `--join`, never with `--init`; otherwise {restore}"
+        ),
+        (Cause::NoCluster | Cause::AnotherCluster | Cause::AnotherDirectory, _) => {
+            or_give_up(restore)
+        }
+        (Cause::AnotherNode, _) => or_give_up("start it with a `peer-address` of its own"),
+        (Cause::NotANode, _) => or_give_up("stop that program, and start the node again"),
+        (Cause::NoAnswer, _) => or_give_up(
+            "check that its machine is up, that its process is not frozen, and that no firewall \
+             blocks its peer port",
+        ),
+        (Cause::NoHeartbeats, _) => or_give_up(&format!(
+            "run `aryavarth cluster status` on node {node}, which shows why it cannot connect to \
+             the other nodes"
+        )),
+        (Cause::WrongSecret, _) => format!(
+            "copy the `cluster-secret-file` of the other nodes to the node that differs, and reload \
+             it ({RELOAD}); restart it if it was started without that setting"
+        ),
+        (Cause::IncompatibleRelease, _) => {
+            "install the same release on all nodes (`aryavarth --version`), and restart those that \
+             had another one"
+                .to_owned()
+        }
+        (Cause::TlsMismatch, _) => {
+            "set the `peer-tls-*` files on all nodes or on none, and restart the node that differs"
+                .to_owned()
+        }
+        (Cause::CertificateExpired, _) => renew(node),
+        (Cause::ObserverCertificateExpired, _) => renew(observer),
+        (Cause::CertificateRejected, _) => trust(node, observer),
+        (Cause::ObserverCertificateRejected, _) => trust(observer, node),
+        (Cause::ConnectionRefused | Cause::Unknown, _) => return None,
+    })
+}

@@ -1,0 +1,113 @@
+//! Finds out why other nodes do not answer.
+//!
+//! Missing heartbeats show that a node is unreachable, but not why: a crashed process, an empty
+//! volume and a wrong secret all look the same, although each needs a different remedy. So while a
+//! node is suspect, this task opens a new connection to its peer address twice a second, and records
+//! how the attempt ends. A healthy cluster has no suspects, and is sent no probes.
+//!
+//! The findings travel in this node's heartbeats. Any node that computes a status therefore has
+//! those of all nodes that it can reach, including its own, and needs neither a leader nor a
+//! majority. `health/causes.rs` turns them into advice.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aryavarth_replication::Timeout;
+use aryavarth_topology::{META_GROUP, NodeId, NodeState};
+use futures_util::{StreamExt as _, stream};
+
+use crate::heartbeat::service::HeartbeatService;
+use crate::knowledge::{relay, votes_in_meta};
+use crate::status::Cause;
+use crate::timeouts::FAILURE_TIMEOUT;
+
+/// The pause between two rounds of probes.
+const INTERVAL: Timeout = Timeout::from_millis(500);
+/// Maximum number of probes in flight.
+const MAX_CONCURRENT: usize = 32;
+
+/// Why a node is probed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Suspicion {
+    /// Its heartbeats, or its answers to those of this node, do not arrive.
+    Silent,
+    /// It may be healthy, but there are signs that this node cannot connect to it.
+    Unconfirmed,
+}
+
+/// The task that probes suspect nodes.
+pub(crate) struct PeerProber {
+    service: Arc<HeartbeatService>,
+}
+
+impl PeerProber {
+    pub(crate) fn new(service: &Arc<HeartbeatService>) -> PeerProber {
+        PeerProber { service: Arc::clone(service) }
+    }
+
+    pub(crate) async fn run(self) {
+        let HeartbeatService { lifetime, knowledge, node, .. } = &*self.service;
+        loop {
+            lifetime.rest(knowledge.timing().of(INTERVAL)).await;
+            if lifetime.is_stopping() {
+                return;
+            }
+            for foreign in node.roster().take_foreign() {
+                self.record(foreign, Some(Cause::AnotherCluster));
+            }
+            let suspects = self.suspects();
+            knowledge.lock().probes.retain(|node, _| suspects.contains_key(node));
+            let probe = |(node, suspicion)| self.probe(node, suspicion);
+            stream::iter(suspects).for_each_concurrent(MAX_CONCURRENT, probe).await;
+        }
+    }
+
+    /// Returns the nodes to probe. A node stays among them until a probe succeeds.
+    fn suspects(&self) -> BTreeMap<NodeId, Suspicion> {
+        let knowledge = &self.service.knowledge;
+        let is_cut_off = knowledge.misses_voters();
+        let known = knowledge.lock();
+        let Some(topology) = known.topology.as_deref() else { return BTreeMap::new() };
+        let mut unconfirmed: Vec<NodeId> = known.probes.keys().copied().collect();
+        // Overdue nodes are not unreachable yet, so the cause is usually known by the time they are.
+        let overdue = relay::overdue(&known, knowledge.id());
+        let mut silent: Vec<NodeId> = overdue.into_iter().map(NodeId).collect();
+        if votes_in_meta(&known, knowledge.id()) {
+            // These nodes send heartbeats, but entries or snapshots do not reach them.
+            unconfirmed.extend(known.summary.behind.iter().copied().map(NodeId));
+            unconfirmed.extend(known.stalled_copies.nodes().into_keys());
+        } else if is_cut_off {
+            silent.extend(topology.replicas(META_GROUP).into_iter().flat_map(|it| &it.voters));
+        }
+        let is_needed = |node: NodeId| {
+            let has_copies = || topology.groups_of(node).next().is_some();
+            topology.node(node).is_some_and(|it| it.state != NodeState::Gone || has_copies())
+        };
+        let unconfirmed = unconfirmed.into_iter().map(|node| (node, Suspicion::Unconfirmed));
+        let mut suspects: BTreeMap<NodeId, Suspicion> = unconfirmed.collect();
+        suspects.extend(silent.into_iter().map(|node| (node, Suspicion::Silent)));
+        suspects.retain(|node, _| *node != knowledge.id() && is_needed(*node));
+        suspects
+    }
+
+    async fn probe(&self, node: NodeId, suspicion: Suspicion) {
+        let Some(address) = self.service.node.roster().address(node) else { return };
+        let timeout = self.service.knowledge.timing().of(FAILURE_TIMEOUT);
+        let failure = self.service.node.diagnose(node, &address, timeout).await;
+        let silence = (suspicion == Suspicion::Silent).then_some(Cause::NoHeartbeats);
+        self.record(node, failure.or(silence));
+    }
+
+    fn record(&self, node: NodeId, found: Option<Cause>) {
+        let mut known = self.service.knowledge.lock();
+        let previous = known.probes.get(&node).copied();
+        match (previous, found) {
+            (_, None) => _ = known.probes.remove(&node),
+            // A process that has founded a second cluster by mistake exits as soon as a node of the
+            // first one calls it. It would be missed if the failures after its exit replaced the
+            // finding, and the operator would be advised to start it again.
+            (Some(Cause::AnotherCluster), Some(Cause::ConnectionRefused | Cause::Unknown)) => {}
+            (_, Some(cause)) => _ = known.probes.insert(node, cause),
+        }
+    }
+}

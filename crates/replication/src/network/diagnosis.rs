@@ -1,0 +1,67 @@
+//! Determines why a call to a peer has failed, from the types and headers of its error.
+
+use std::io;
+
+use aryavarth_topology::status::Cause;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status, TimeoutExpired};
+
+use crate::network::peers::causes;
+use crate::security::identity::Refusal;
+use crate::security::tls::TlsFailure;
+
+/// The header that marks the answers of a process that belongs to no cluster.
+const NO_CLUSTER_HEADER: &str = "aryavarth-no-cluster";
+
+/// Returns the answer that a process without a cluster gives to the calls of nodes. It is not a
+/// [`Refusal`], because the process may become a node at any time, and callers should retry.
+pub(crate) fn no_cluster_status() -> Status {
+    let mut status = Status::unavailable("the process at this address belongs to no cluster yet");
+    status.metadata_mut().insert(NO_CLUSTER_HEADER, MetadataValue::from_static("1"));
+    status
+}
+
+/// Classifies the error of a call.
+pub(crate) fn cause_of_status(status: &Status) -> Cause {
+    if let Some(refusal) = Refusal::from_status(status) {
+        return cause_of_refusal(refusal);
+    }
+    if status.metadata().contains_key(NO_CLUSTER_HEADER) {
+        return Cause::NoCluster;
+    }
+    if status.code() == Code::Unimplemented {
+        return Cause::NotANode;
+    }
+    let classify = |error: &(dyn std::error::Error + 'static)| match error.downcast_ref() {
+        Some(error) => cause_of_io_error(error),
+        None => error.is::<TimeoutExpired>().then_some(Cause::NoAnswer),
+    };
+    causes(status).find_map(classify).unwrap_or(Cause::Unknown)
+}
+
+pub(crate) fn cause_of_refusal(refusal: Refusal) -> Cause {
+    match refusal {
+        Refusal::NoIdentity => Cause::NotANode,
+        Refusal::AnotherProtocol => Cause::IncompatibleRelease,
+        Refusal::AnotherCluster => Cause::AnotherCluster,
+        Refusal::WrongSecret => Cause::WrongSecret,
+        Refusal::AnotherIncarnation => Cause::AnotherDirectory,
+        Refusal::WrongNode => Cause::AnotherNode,
+    }
+}
+
+fn cause_of_io_error(error: &io::Error) -> Option<Cause> {
+    if let Some(refusal) = Refusal::from_io_error(error) {
+        return Some(cause_of_refusal(refusal));
+    }
+    if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsFailure>()) {
+        return Some(failure.cause());
+    }
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => Some(Cause::ConnectionRefused),
+        io::ErrorKind::TimedOut
+        | io::ErrorKind::HostUnreachable
+        | io::ErrorKind::NetworkUnreachable => Some(Cause::NoAnswer),
+        _ => None,
+    }
+}
