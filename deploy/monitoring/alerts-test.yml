@@ -319,8 +319,10 @@ tests:
   - name: CertificateExpires
     interval: 1m
     input_series:
+      - series: 'aryavarth_certificate_warning_seconds{job="aryavarth",instance="a",setting="tls-cert-file"}'
+        values: '600x70'
       - series: 'aryavarth_certificate_expiry_seconds{job="aryavarth",instance="a",setting="tls-cert-file"}'
-        values: '605400x70'
+        values: '1200x70'
     alert_rule_test:
       - {alertname: AryavarthCertificateExpires, eval_time: 9m}
       - alertname: AryavarthCertificateExpires
@@ -328,8 +330,81 @@ tests:
         exp_alerts:
           - exp_labels: {job: "aryavarth", instance: "a", setting: "tls-cert-file", severity: "warning"}
             exp_annotations:
-              summary: "The certificate in tls-cert-file of a expires within a week"
-              description: "Renew it, then reload the server."
+              summary: "The certificate in tls-cert-file of a expires soon"
+              description: "Renew it, and run `systemctl reload aryavarth`. If it is renewed automatically, that renewal is overdue."
+      - {alertname: AryavarthCertificateExpired, eval_time: 19m}
+      - {alertname: AryavarthCertificateExpires, eval_time: 21m}
+      - alertname: AryavarthCertificateExpired
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", setting: "tls-cert-file", severity: "critical"}
+            exp_annotations:
+              summary: "The certificate in tls-cert-file of a has expired"
+              description: "Renew it, and run `systemctl reload aryavarth`. Restart no node before that."
+  - name: NodeLostItsData
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="3",cause="no-cluster"}'
+        values: '_x10 1x60'
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="2",cause="wrong-secret"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthNodeLostItsData, eval_time: 9m}
+      - alertname: AryavarthNodeLostItsData
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", node: "3", cause: "no-cluster", severity: "critical"}
+            exp_annotations:
+              summary: "Node 3 of aryavarth was started without its data (no-cluster)"
+              description: "If its data is lost and the other nodes serve, run `aryavarth cluster remove 3 --lost`. `aryavarth cluster status` has the steps."
+  - name: SecretsDiffer
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="3",cause="wrong-secret"}'
+        values: '_x10 1x60'
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="2",cause="no-cluster"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthSecretsDiffer, eval_time: 9m}
+      - alertname: AryavarthSecretsDiffer
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", node: "3", cause: "wrong-secret", severity: "critical"}
+            exp_annotations:
+              summary: "Node 3 of aryavarth has another cluster secret than a node that calls it"
+              description: "Copy the cluster-secret-file of the other nodes to the node that differs, and run `systemctl reload aryavarth` there."
+  - name: PeerCertificateRefused
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="3",cause="certificate-expired"}'
+        values: '_x10 1x60'
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="2",cause="wrong-secret"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthPeerCertificateRefused, eval_time: 9m}
+      - alertname: AryavarthPeerCertificateRefused
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", node: "3", cause: "certificate-expired", severity: "critical"}
+            exp_annotations:
+              summary: "TLS connections to node 3 of aryavarth fail (certificate-expired)"
+              description: "`aryavarth cluster status` names the node whose peer-tls files are wrong. Correct them, and run `systemctl reload aryavarth` there."
+  - name: NodeUnreachable
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="3",cause="connection-refused"}'
+        values: '_x10 1x60'
+      - series: 'aryavarth_cluster_unreachable{job="aryavarth",instance="a",node="2",cause="wrong-secret"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthNodeUnreachable, eval_time: 9m}
+      - alertname: AryavarthNodeUnreachable
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", node: "3", cause: "connection-refused", severity: "warning"}
+            exp_annotations:
+              summary: "Node 3 of aryavarth is unreachable for other nodes (connection-refused)"
+              description: "`aryavarth cluster status` has the remedy. If the node will not come back, run `aryavarth cluster remove 3 --lost`."
   - name: BackupTooOld
     interval: 1m
     input_series:

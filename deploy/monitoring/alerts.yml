@@ -42,6 +42,46 @@ groups:
         annotations:
           summary: "The failure of one node may stop the writes of {{ $labels.job }}"
           description: "Stop no node. `aryavarth cluster status` has the reasons, and what to do."
+      - alert: AryavarthNodeLostItsData
+        expr: |-
+          max by (job, node, cause) (
+            aryavarth_cluster_unreachable{cause=~"no-cluster|another-cluster|another-directory"}
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} was started without its data ({{ $labels.cause }})"
+          description: "If its data is lost and the other nodes serve, run `aryavarth cluster remove {{ $labels.node }} --lost`. `aryavarth cluster status` has the steps."
+      - alert: AryavarthSecretsDiffer
+        expr: |-
+          max by (job, node, cause) (
+            aryavarth_cluster_unreachable{cause="wrong-secret"}
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} has another cluster secret than a node that calls it"
+          description: "Copy the cluster-secret-file of the other nodes to the node that differs, and run `systemctl reload aryavarth` there."
+      - alert: AryavarthPeerCertificateRefused
+        expr: |-
+          max by (job, node, cause) (
+            aryavarth_cluster_unreachable{cause=~".*certificate.*|tls-mismatch"}
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "TLS connections to node {{ $labels.node }} of {{ $labels.job }} fail ({{ $labels.cause }})"
+          description: "`aryavarth cluster status` names the node whose peer-tls files are wrong. Correct them, and run `systemctl reload aryavarth` there."
+      - alert: AryavarthNodeUnreachable
+        expr: |-
+          max by (job, node, cause) (
+            aryavarth_cluster_unreachable{cause!~"no-cluster|another-cluster|another-directory|wrong-secret|.*certificate.*|tls-mismatch"}
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is unreachable for other nodes ({{ $labels.cause }})"
+          description: "`aryavarth cluster status` has the remedy. If the node will not come back, run `aryavarth cluster remove {{ $labels.node }} --lost`."
       - alert: AryavarthReplicaStopped
         expr: aryavarth_cluster_stopped > 0
         for: 1m
@@ -134,11 +174,17 @@ groups:
           summary: "The clock of {{ $labels.instance }} is more than a second off"
           description: "Correct it, for example with chrony. No restart is needed."
       - alert: AryavarthCertificateExpires
-        expr: aryavarth_certificate_expiry_seconds - time() < 7 * 86400
+        expr: aryavarth_certificate_warning_seconds <= time() and aryavarth_certificate_expiry_seconds > time()
         labels: {severity: warning}
         annotations:
-          summary: "The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within a week"
-          description: "Renew it, then reload the server."
+          summary: "The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires soon"
+          description: "Renew it, and run `systemctl reload aryavarth`. If it is renewed automatically, that renewal is overdue."
+      - alert: AryavarthCertificateExpired
+        expr: aryavarth_certificate_expiry_seconds <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate in {{ $labels.setting }} of {{ $labels.instance }} has expired"
+          description: "Renew it, and run `systemctl reload aryavarth`. Restart no node before that."
       - alert: AryavarthBackupTooOld
         expr: aryavarth_backup_age_seconds > aryavarth_backup_lag_seconds
         for: 5m
