@@ -20,6 +20,8 @@ pub enum Cause {
     AnotherNode,
     /// The process has the expected node id, but not that node's data directory.
     AnotherDirectory,
+    /// The called node knows the observer at another address, and has no confirmation of a move.
+    AddressNotConfirmed,
     /// The two nodes have no cluster secret in common.
     WrongSecret,
     /// The two releases use different versions of the peer protocol.

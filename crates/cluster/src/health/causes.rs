@@ -120,6 +120,9 @@ fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
             .into(),
         Cause::AnotherNode => "another node of this cluster answers at its peer address".into(),
         Cause::AnotherDirectory => "its process is running with another data directory".into(),
+        Cause::AddressNotConfirmed => {
+            format!("it is running, but does not accept node {observer} at its current address")
+        }
         Cause::WrongSecret => {
             format!("it is running, but its cluster secret differs from that of node {observer}")
         }
@@ -197,6 +200,10 @@ fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
             "run `aryavarth cluster status` on node {node}, which shows why it cannot connect to \
              the other nodes"
         )),
+        (Cause::AddressNotConfirmed, _) => format!(
+            "if node {observer} has moved, confirm that on node {node} with `aryavarth cluster \
+             set-address`; if it runs on a copy of a directory, stop it (docs/moving-and-copying.md)"
+        ),
         (Cause::WrongSecret, _) => format!(
             "copy the `cluster-secret-file` of the other nodes to the node that differs, and reload \
              it ({RELOAD}); restart it if it was started without that setting"

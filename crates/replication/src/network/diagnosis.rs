@@ -46,6 +46,7 @@ pub(crate) fn cause_of_refusal(refusal: Refusal) -> Cause {
         Refusal::AnotherCluster => Cause::AnotherCluster,
         Refusal::WrongSecret => Cause::WrongSecret,
         Refusal::AnotherIncarnation => Cause::AnotherDirectory,
+        Refusal::AnotherAddress => Cause::AddressNotConfirmed,
         Refusal::WrongNode => Cause::AnotherNode,
     }
 }

@@ -33,6 +33,19 @@ fn causes_are_known_without_a_majority_and_end_when_the_nodes_return() {
 }
 
 #[test]
+fn a_node_that_has_taken_the_address_of_another_is_reported() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = three(&world);
+    places[1].kill();
+    places[2].kill();
+    places[1].peer = places[2].peer;
+    places[1].start(Start::Resume).unwrap();
+    let summary = await_cause(&places[0], 3, Cause::AnotherNode);
+    assert!(format!("{summary:?}").contains("a `peer-address` of its own"), "{summary:?}");
+}
+
+#[test]
 fn a_certificate_is_a_notice_before_its_expiry_and_a_risk_afterwards() {
     let world = World::new();
     let _entered = world.enter();
