@@ -2,7 +2,7 @@
 //!
 //! A read that names its keys finds them through the current [`KeyView`], and does not wait. Other requests cannot be
 //! answered from keys that are spread over two keyspaces, or need the lock that the replacement holds: scans, counts,
-//! searches, scripts, transactions and writes. They wait until the replacement has ended.
+//! searches, scripts and transactions. They wait until the replacement has ended. Writes wait only briefly.
 
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ use crate::run::Turn;
 
 /// Maximum time for which a request waits. A replacement does not end while the disk of a node is full, for example.
 const MAX_WAIT: Duration = Duration::from_secs(30);
+/// Maximum time for which a write waits. It covers the time that a node needs to learn that the replacement has ended. A longer
+/// wait would delay the reads behind the write on a multiplexed connection.
+const MAX_WRITE_WAIT: Duration = Duration::from_millis(250);
 /// How often a waiting request is evaluated again.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
@@ -73,19 +76,20 @@ impl Turn<'_> {
         spec: &Registered,
         view: KeyView,
     ) -> Result<(), Halt> {
-        // The leaders of the shards learn of the commit at different times. None of them may show the new data while
-        // another one still shows the old data.
+        // The nodes learn of the commit at different times. None of them may show the new data while the leader of another
+        // shard, or the next leader of this one, could still show the old data.
         let is_unannounced = view == KeyView::Staged
-            && self.server.data.is_sharded()
+            && self.server.cluster.is_some()
             && self.server.loading.views.age() < PROPAGATION_DELAY;
         let now = clock::monotonic();
+        let max_wait = if spec.flags.contains(Flags::WRITE) { MAX_WRITE_WAIT } else { MAX_WAIT };
         match dependency(session, spec) {
             Dependency::None => Ok(()),
             Dependency::NamedKeys if !is_unannounced => {
                 self.access.view = view;
                 Ok(())
             }
-            _ if now < self.read_at + MAX_WAIT => Err(Wait::Until(now + RETRY_DELAY).into()),
+            _ if now < self.read_at + max_wait => Err(Wait::Until(now + RETRY_DELAY).into()),
             _ => Err(STILL_REPLACING.into()),
         }
     }

@@ -127,6 +127,8 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
         }
     });
     if has_begun_loading {
+        // Clients must not combine the old values in their caches with the new ones.
+        server.notifier.flush(|| ());
         // The moved keys would wake clients in `BLPOP` before the data is complete.
         for client in server.clients.all() {
             server.workers.unblock(&client, UnblockReply::StateChanged);

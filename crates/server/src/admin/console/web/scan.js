@@ -11,7 +11,9 @@ export const withPrefix = (prefix) => `${prefix.replace(/[*?[\]\\]/g, "\\$&")}*`
 
 // The leader of each shard.
 async function leaders() {
-  const shards = (await get("api/cluster")).shards.filter(({ shard }) => shard !== 0);
+  const status = await get("api/cluster");
+  // Until `enable-sharding` has run, the status is that of a replicated server, which lists no shards.
+  const shards = (status.shards ?? [{ shard: 1, leader: status.leader }]).filter(({ shard }) => shard !== 0);
   const leaderless = shards.find(({ leader }) => leader === null);
   if (leaderless) throw new Error(`Shard ${leaderless.shard} has no leader, so its keys would be missing.`);
   return shards.map(({ leader }) => leader);
