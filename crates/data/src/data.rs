@@ -59,6 +59,8 @@ pub struct Data {
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// How often a new name or deadline has copied a record of medium length.
     pub(crate) copied_records: AtomicU32,
+    /// See [`commit_polls`](Data::commit_polls).
+    commit_polls: AtomicU64,
 }
 
 /// The fields of [`Data`] that its server creates.
@@ -87,6 +89,7 @@ impl Data {
             cluster,
             memory,
             eviction,
+            commit_polls: AtomicU64::new(0),
             shutdown: Shutdown::default(),
             host: Box::new(host),
             lock_changes: AtomicU64::new(0),
@@ -280,6 +283,7 @@ impl Data {
         let (mut last_lease, mut is_lost) = (clock::monotonic(), false);
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|_| {
+            self.commit_polls.fetch_add(1, Ordering::Relaxed);
             let now = clock::monotonic();
             if shard.as_ref().is_none_or(|shard| shard.lease().is_some()) {
                 last_lease = now;
@@ -301,8 +305,22 @@ impl Data {
     pub fn await_turn_after(&self, batch: BatchId) -> Result<(), BatchError> {
         self.await_commit(batch)?;
         let queue = self.write_queues.of(batch.queue_id);
-        drop(queue.lock_when(|state| !state.is_paused() || self.shutdown.is_closing()));
+        drop(queue.lock_when(|state| {
+            self.commit_polls.fetch_add(1, Ordering::Relaxed);
+            !state.is_paused() || self.shutdown.is_closing()
+        }));
         Ok(())
+    }
+
+    /// Returns whether a write or a sync has failed, after which the store accepts no more writes.
+    pub fn is_fenced(&self) -> bool {
+        self.store.failure().is_some()
+    }
+
+    /// Returns a counter that grows while any thread waits for a commit. The watchdog adds it to the
+    /// progress of the threads that commit, because a wait for slow followers is not a stall of this node.
+    pub fn commit_polls(&self) -> u64 {
+        self.commit_polls.load(Ordering::Relaxed)
     }
 
     /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.

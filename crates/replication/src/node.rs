@@ -133,7 +133,7 @@ impl Node {
 
             let host = Host::current().expect("a simulated node is started on its machine");
             let identity_headers = identity_headers(&config)?;
-            let (me, timing) = (config.identity.node, config.timing);
+            let timing = config.timing;
             let sim_endpoint =
                 SimEndpoint { network: network.clone(), caller: Arc::clone(&identity_headers) };
             let peers = Peers::simulated(Arc::clone(&identity_headers), timing, sim_endpoint);

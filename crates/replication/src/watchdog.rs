@@ -30,6 +30,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::log::syncer::SLOWEST_DISK;
 use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::Moment;
 
@@ -250,8 +251,9 @@ impl Watchdog {
         self.longest_millis.store(0, Ordering::Relaxed);
     }
 
-    /// Gives the disk this much extra time from now on, in place of any earlier allowance.
-    pub(crate) fn allow_for_sync(&self, extra: Duration) {
+    /// Gives the disk the time to write this many bytes, in place of any earlier allowance.
+    pub fn allow_for_sync(&self, bytes: u64) {
+        let extra = Duration::from_secs(bytes / SLOWEST_DISK);
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -408,7 +410,7 @@ mod tests {
         let mut observer = Observer::new();
         let disk = observer.watchdog.track(Activity::Disk);
         let _sync = disk.begin();
-        observer.watchdog.allow_for_sync(10 * SECOND);
+        observer.watchdog.allow_for_sync(10 * SLOWEST_DISK);
         assert_eq!(observer.observe(12), None);
         assert_eq!(observer.observe(2), Some(Activity::Disk));
     }

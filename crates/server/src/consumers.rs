@@ -11,7 +11,7 @@ use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::{Data, Shutdown};
-use aryavarth_replication::Activity;
+use aryavarth_replication::{Activity, Progress};
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;
@@ -75,7 +75,12 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
 
 fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<Consumer> = Vec::new();
-    let progress = server.watchdog.track(Activity::Changes);
+    let progress = Arc::<Progress>::default();
+    let watched = Arc::downgrade(&progress);
+    let data = Arc::downgrade(&server.data);
+    server.watchdog.watch(Activity::Changes, move || {
+        Some(watched.upgrade()?.sample()? + data.upgrade()?.commit_polls())
+    });
     loop {
         progress.advance();
         let is_last = server.data.shutdown().is_closing();

@@ -90,37 +90,45 @@ fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
     }
 }
 
-/// Starts testing the disk of a server whose store is on the real file system.
+/// Starts testing the disk of a server whose directory is on the real file system.
 ///
 /// # Errors
 /// If the operating system refuses a thread.
-pub(crate) fn start_disk_probe(server: &Server) -> io::Result<Periodic> {
+pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<Periodic> {
     let progress = server.watchdog.track(Activity::Disk);
     let directory = server.data.directory().to_owned();
-    // A node always syncs, whatever its setting says.
-    let policy = server.cluster.is_none().then(|| Arc::clone(&server.log.durability));
+    let server = Arc::downgrade(server);
+    let is_wanted = move || server.upgrade().is_some_and(|server| needs_probe(&server));
     Periodic::start("aryavarth-probe", PROBE_INTERVAL, move |sleep| {
         let mut file = None;
         while sleep() {
-            if policy.as_ref().is_some_and(|policy| policy.get() == Durability::Os) {
+            if !is_wanted() {
                 continue;
             }
             let _running = progress.begin();
             if let Err(error) = probe(&mut file, &directory) {
                 tracing::error!(%error, directory = %directory.display(), "disk failed a test write");
                 // A failed test proves nothing, so the operation lasts until a test succeeds.
-                while sleep() && probe(&mut file, &directory).is_err() {}
+                while sleep() && is_wanted() && probe(&mut file, &directory).is_err() {}
             }
         }
     })
+}
+
+/// Returns whether writes depend on syncs, and the disk is not already known to have failed. A failed
+/// disk is reported as such, and the server continues to answer reads.
+fn needs_probe(server: &Server) -> bool {
+    // A node always syncs, whatever its setting says.
+    let syncs = server.cluster.is_some() || server.log.durability.get() != Durability::Os;
+    syncs && !server.data.is_fenced() && !server.transience.is_active()
 }
 
 /// Overwrites one block of `file` and syncs it. The file is created if necessary, and has no name, so it
 /// never appears in a copy of the directory and is never left behind.
 ///
 /// # Errors
-/// If the disk has failed. A lack of space or of file descriptors is no error here, because it is reported
-/// elsewhere, and the server can still serve reads and deletes.
+/// If the write or the sync fails for another reason than a lack of space, which is reported elsewhere. A file
+/// that cannot be created is no error either, because the store needs no new files in this directory.
 fn probe(file: &mut Option<File>, directory: &Path) -> io::Result<()> {
     let file = match file {
         Some(file) => file,

@@ -177,10 +177,8 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 /// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
-    if !running.server.transience.is_active() {
-        let probe = monitor::start_disk_probe(&running.server);
-        running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
-    }
+    let probe = monitor::start_disk_probe(&running.server);
+    running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
     Ok(running)
 }
 

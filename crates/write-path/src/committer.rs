@@ -16,8 +16,8 @@
 //! With `durability = interval`, it syncs unsynced writes once an interval.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth::{Appended, Durability, KvStore, gathering_time};
@@ -85,6 +85,9 @@ pub struct SyncQueue {
     rounds: Progress,
     /// The running sync, on whichever thread commits.
     running_sync: Progress,
+    /// Bytes that were written since the last sync began, for which the watchdog allows extra time.
+    unsynced_bytes: AtomicU64,
+    watchdog: OnceLock<Arc<Watchdog>>,
 }
 
 /// Requested syncs, by number.
@@ -106,11 +109,23 @@ impl SyncQueue {
     }
 
     /// Lets `watchdog` watch the committer's thread and its syncs.
-    pub fn register_with(self: &Arc<Self>, watchdog: &Watchdog) {
-        let queue = Arc::clone(self);
-        watchdog.watch(Activity::SyncThread, move || queue.rounds.sample());
-        let queue = Arc::clone(self);
-        watchdog.watch(Activity::Disk, move || queue.running_sync.sample());
+    pub fn register_with(self: &Arc<Self>, watchdog: &Arc<Watchdog>) {
+        self.watchdog.get_or_init(|| Arc::clone(watchdog));
+        let queue = Arc::downgrade(self);
+        watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.rounds.sample());
+        let queue = Arc::downgrade(self);
+        watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync.sample());
+    }
+
+    /// Records that a batch of this size is written to the log, so that the next sync has to cover it.
+    pub fn note_written(&self, bytes: u64) {
+        self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn allow_for_sync(&self, bytes: u64) {
+        if let Some(watchdog) = self.watchdog.get() {
+            watchdog.allow_for_sync(bytes);
+        }
     }
 
     /// Adds a batch.
@@ -302,9 +317,11 @@ impl Committer {
 
     fn sync(&self) -> Result<(), aryavarth::Error> {
         let begun = clock::monotonic();
+        self.queue.allow_for_sync(self.queue.unsynced_bytes.swap(0, Ordering::Relaxed));
         let running = self.queue.running_sync.begin();
         let outcome = self.store.sync();
         drop(running);
+        self.queue.allow_for_sync(0);
         let took = clock::monotonic().saturating_sub(begun);
         self.queue.last_sync_nanos.store(took.as_nanos() as u64, Ordering::Relaxed);
         self.queue.metrics.sync(took, &outcome);

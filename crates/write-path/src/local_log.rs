@@ -64,6 +64,7 @@ impl LocalLog {
 impl Log for LocalLog {
     fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         self.queue.metrics().batch(&proposed.batch);
+        self.queue.note_written(proposed.batch.bytes());
         // After a change of the policy, batches in flight must come first.
         if self.policy.get() != Durability::Always && self.queue.is_idle() {
             let written = self.store.write_unsynced(&proposed.batch);

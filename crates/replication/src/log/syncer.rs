@@ -15,7 +15,6 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use aryavarth::{Error, Result};
 use parking_lot::Mutex;
@@ -69,13 +68,13 @@ impl Reporter {
     /// Records the start of a sync, which may take longer the more bytes it has to write.
     fn begin_sync(&self) -> OperationGuard<'_> {
         let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
-        self.watchdog.allow_for_sync(Duration::from_secs(bytes / SLOWEST_DISK));
+        self.watchdog.allow_for_sync(bytes);
         self.syncs.begin()
     }
 
     fn end_sync(&self, running: OperationGuard<'_>) {
         drop(running);
-        self.watchdog.allow_for_sync(Duration::ZERO);
+        self.watchdog.allow_for_sync(0);
     }
 }
 
@@ -280,6 +279,7 @@ async fn serve_simulated(
 mod tests {
     use std::sync::atomic::AtomicUsize;
     use std::sync::mpsc;
+    use std::time::Duration;
 
     use super::*;
 
