@@ -64,7 +64,11 @@ extern "C" fn on_crash(signal: c_int) {
         && let Some((_, line)) = lines.iter().find(|(known, _)| *known == signal)
     {
         crate::logging::flush();
-        // The default action of `SIGALRM` ends the process.
+        // The first process of a container ignores signals for which it has no handler.
+        // SAFETY: `signal` is async-signal-safe, and so is the handler.
+        unsafe {
+            libc::signal(libc::SIGALRM, on_timeout as extern "C" fn(c_int) as libc::sighandler_t)
+        };
         // SAFETY: `alarm` has no preconditions, and is async-signal-safe.
         unsafe { libc::alarm(WRITE_TIMEOUT_SECONDS) };
         let file = logfile.as_ref().map(|path| {
@@ -77,4 +81,9 @@ extern "C" fn on_crash(signal: c_int) {
     }
     // Ends the process by this signal, with a core dump if those are on.
     let _ = signal_hook::low_level::emulate_default_handler(signal);
+}
+
+/// Ends a crashed process whose last line cannot be written, with the exit code of a shell for `SIGABRT`.
+extern "C" fn on_timeout(_: c_int) {
+    signal_hook::low_level::exit(128 + libc::SIGABRT);
 }

@@ -31,6 +31,8 @@ pub fn end_process_on_panic(exit_code: i32) {
             thread::sleep(TIMEOUT);
             std::process::exit(exit_code);
         });
+        // A full queue would drop the one line that explains the exit.
+        crate::logging::flush();
         log(panic, &place, None);
         crate::logging::flush();
         std::process::exit(exit_code);
