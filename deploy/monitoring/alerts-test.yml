@@ -404,7 +404,7 @@ tests:
           - exp_labels: {job: "aryavarth", node: "3", cause: "connection-refused", severity: "warning"}
             exp_annotations:
               summary: "Node 3 of aryavarth is unreachable for other nodes (connection-refused)"
-              description: "`aryavarth cluster status` has the remedy. If the node will not come back, run `aryavarth cluster remove 3 --lost`."
+              description: "`aryavarth cluster status` has the remedy."
   - name: BackupTooOld
     interval: 1m
     input_series:

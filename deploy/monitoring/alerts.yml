@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} of {{ $labels.job }} is unreachable for other nodes ({{ $labels.cause }})"
-          description: "`aryavarth cluster status` has the remedy. If the node will not come back, run `aryavarth cluster remove {{ $labels.node }} --lost`."
+          description: "`aryavarth cluster status` has the remedy."
       - alert: AryavarthReplicaStopped
         expr: aryavarth_cluster_stopped > 0
         for: 1m

@@ -48,6 +48,12 @@ pub struct ExpiringCertificate {
 }
 
 impl ExpiringCertificate {
+    /// Returns whether new connections fail because of this certificate. An expired authority does
+    /// not prevent them, because the dates of a trust anchor are not checked.
+    pub fn prevents_connections(&self) -> bool {
+        self.has_expired && matches!(self.file, CertificateFile::Server | CertificateFile::Peer)
+    }
+
     /// Describes the certificate and its remedy for an operator.
     pub fn problem(&self) -> Problem {
         let setting = self.file.setting();

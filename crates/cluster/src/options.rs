@@ -127,8 +127,16 @@ impl ClusterOptions {
     pub fn reload_secret(&self, path: &Path) {
         match read_secret(path) {
             Ok(secret) => {
+                let before = self.secret.fingerprints();
+                let after = secret.fingerprints();
+                if after.first() == before.first() && after.len() > before.len() {
+                    tracing::warn!(
+                        "a cluster secret was added behind the current one. If it is the new secret of a \
+                         rotation, put it first, because the status advises to keep only the first one"
+                    );
+                }
                 self.secret.replace(&secret);
-                tracing::info!(secrets = secret.fingerprints().len(), "cluster secret reloaded");
+                tracing::info!(secrets = after.len(), "cluster secret reloaded");
             }
             Err(error) => {
                 tracing::error!(%error, "cluster secret not reloaded: the old one stays in use");

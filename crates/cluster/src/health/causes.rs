@@ -32,8 +32,8 @@ enum LastResort {
 
 impl Evidence<'_> {
     /// Returns the most informative finding about each node. For a node that is not unreachable,
-    /// only a misconfiguration counts: other failures are transient, or concern a removed node whose
-    /// address has been reused.
+    /// only a misconfiguration or a second cluster counts: other failures are transient, or concern a
+    /// removed node whose address has been reused.
     pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
         let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let mut best: BTreeMap<u64, Diagnosis> = BTreeMap::new();
@@ -48,7 +48,8 @@ impl Evidence<'_> {
         }
         let counts = |it: &Diagnosis| {
             let is_member = self.topology.node(NodeId(it.node)).is_some();
-            is_member && (self.is_unreachable(NodeId(it.node)) || it.cause.is_misconfiguration())
+            let is_lasting = it.cause.is_misconfiguration() || it.cause == Cause::AnotherCluster;
+            is_member && (self.is_unreachable(NodeId(it.node)) || is_lasting)
         };
         best.into_values().filter(counts).collect()
     }
@@ -124,7 +125,9 @@ fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
             format!("it is running, but does not accept node {observer} at its current address")
         }
         Cause::WrongSecret => {
-            format!("it is running, but its cluster secret differs from that of node {observer}")
+            format!(
+                "a process answers at its peer address, but its cluster secret differs from that of node {observer}"
+            )
         }
         Cause::IncompatibleRelease => {
             format!("it is running a release that is incompatible with that of node {observer}")
@@ -180,7 +183,7 @@ fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
     };
     Some(match (cause, last_resort) {
         (Cause::NoCluster, LastResort::Remove) => format!(
-            "if its data is lost, run {remove}, so that it can join as a new node; if its volume is \
+            "if its data is lost, run {remove}, so that it can join as a new node through its `join` setting; if its volume is \
              merely not mounted, {restore}"
         ),
         (Cause::AnotherCluster | Cause::AnotherDirectory, LastResort::Remove) => format!(
@@ -205,8 +208,8 @@ fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
              set-address`; if it runs on a copy of a directory, stop it (docs/moving-and-copying.md)"
         ),
         (Cause::WrongSecret, _) => format!(
-            "copy the `cluster-secret-file` of the other nodes to the node that differs, and reload \
-             it ({RELOAD}); restart it if it was started without that setting"
+            "if that process is node {node}, copy the `cluster-secret-file` of the other nodes to the \
+             node that differs, and reload it ({RELOAD}); restart it if it was started without that setting"
         ),
         (Cause::IncompatibleRelease, _) => {
             "install the same release on all nodes (`aryavarth --version`), and restart those that \

@@ -22,14 +22,14 @@ const MAX_NAMED: usize = 12;
 impl Evidence<'_> {
     /// Returns the problems with credentials that would make a new connection fail.
     pub(super) fn credential_risks(&self) -> Vec<Problem> {
-        let mut problems = self.certificate_problems(|it| it.has_expired);
+        let mut problems = self.certificate_problems(ExpiringCertificate::prevents_connections);
         problems.extend(self.disjoint_secrets());
         problems
     }
 
     /// Returns the problems with credentials that endanger nothing yet.
     pub(super) fn credential_notices(&self) -> Vec<Problem> {
-        let mut problems = self.certificate_problems(|it| !it.has_expired);
+        let mut problems = self.certificate_problems(|it| !it.prevents_connections());
         problems.extend(self.secret_rotation());
         problems
     }
@@ -83,7 +83,10 @@ impl Evidence<'_> {
         let secrets = self.secrets();
         let (model, new) = secrets.iter().find(|(_, secrets)| secrets.len() > 1)?;
         let has_new = |node: &NodeId| secrets.get(node).is_some_and(|it| it.first() == new.first());
-        let members = self.topology.nodes().filter(|node| node.state != NodeState::Gone);
+        // A removed node may still return while no other node has taken over its replicas.
+        let members = self.topology.nodes().filter(|node| {
+            node.state != NodeState::Gone || self.topology.groups_of(node.id).next().is_some()
+        });
         let pending: Vec<NodeId> = members.map(|node| node.id).filter(|it| !has_new(it)).collect();
         if !pending.is_empty() {
             return Some(Problem {

@@ -95,7 +95,8 @@ pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
         }
         Some(topology) => with_own_probes(cut_off(topology), knowledge.id(), &known),
     };
-    let is_well = summary.problems.is_empty() && summary.moves == 0 && known.leaderless.is_empty();
+    let is_well =
+        summary.state == Condition::Ok && summary.moves == 0 && known.leaderless.is_empty();
     set_summary(knowledge, &mut known, summary);
     known.well_at = known.revision().filter(|_| is_well).map(Visit::now);
 }

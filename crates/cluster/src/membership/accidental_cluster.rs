@@ -81,8 +81,8 @@ impl AccidentalClusterDetector {
         let (cluster, node) = self.node.roster().mistaken_for()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
-             move it away, run `aryavarth cluster remove {node} --lost` in that cluster, and start with --join instead \
-             of --init; or take another address"
+             if the volume of that node is not mounted, mount it. Otherwise move this directory away, start with --join \
+             instead of --init, and follow `aryavarth cluster status` in that cluster; or take another address"
         ))
     }
 

@@ -65,10 +65,17 @@ impl Expiries {
         if config.tls_port == 0 {
             return;
         }
-        let chain = self.note_chain(CertificateFile::Server, config.tls_cert_file.as_ref());
-        if config.tls_auth_clients != ClientCertificates::No {
-            let path = config.tls_ca_cert_file.as_ref();
-            self.note_authorities(CertificateFile::ClientAuthorities, path, &chain);
+        self.note_chain(CertificateFile::Server, config.tls_cert_file.as_ref());
+        if config.tls_auth_clients != ClientCertificates::No
+            && let Some(path) = &config.tls_ca_cert_file
+        {
+            // Clients may use any of these authorities, so the next one that expires counts.
+            let file = CertificateFile::ClientAuthorities;
+            let periods: Vec<_> = read(file, path).iter().map(validity).collect();
+            let valid = periods.iter().filter(|period| clock::wall() < period.end);
+            let next = valid.min_by_key(|period| period.end);
+            let next = next.or_else(|| periods.iter().max_by_key(|period| period.end));
+            self.note(file, path, next.cloned());
         }
     }
 
@@ -76,7 +83,7 @@ impl Expiries {
     pub fn note_peers(&self, config: &Config) {
         let chain = self.note_chain(CertificateFile::Peer, config.peer_tls_cert_file.as_ref());
         let path = config.peer_tls_ca_cert_file.as_ref();
-        self.note_authorities(CertificateFile::PeerAuthorities, path, &chain);
+        self.note_peer_authorities(path, &chain);
     }
 
     /// Records the earliest expiry in a chain of certificates, and returns the chain.
@@ -89,12 +96,8 @@ impl Expiries {
 
     /// Records the expiry of the authority that has issued `chain`, or else the latest expiry in the
     /// file. A bundle often retains authorities that have expired, and that nothing depends on.
-    fn note_authorities(
-        &self,
-        file: CertificateFile,
-        path: Option<&PathBuf>,
-        chain: &[Certificate],
-    ) {
+    fn note_peer_authorities(&self, path: Option<&PathBuf>, chain: &[Certificate]) {
+        let file = CertificateFile::PeerAuthorities;
         let Some(path) = path else { return };
         let is_issuer = |authority: &Certificate| {
             let subject = authority.tbs_certificate().subject();

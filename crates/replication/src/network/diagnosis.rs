@@ -23,8 +23,11 @@ pub(crate) fn no_cluster_status() -> Status {
 
 /// Classifies the error of a call.
 pub(crate) fn cause_of_status(status: &Status) -> Cause {
-    if let Some(refusal) = Refusal::from_status(status) {
-        return cause_of_refusal(refusal);
+    match Refusal::from_status(status) {
+        // The peer objects to the directory of the caller, which says nothing against its own.
+        Some(Refusal::AnotherIncarnation) => return Cause::Unknown,
+        Some(refusal) => return cause_of_refusal(refusal),
+        None => {}
     }
     if status.metadata().contains_key(NO_CLUSTER_HEADER) {
         return Cause::NoCluster;

@@ -50,9 +50,13 @@ async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
         config.listen = cluster.config(place).listen;
         let other = start(config).await;
         assert_eq!(diagnose(member, 2, &other).await, expected);
-        if expected != Some(Cause::AnotherNode) {
-            assert_eq!(diagnose(&other, 1, member).await, expected, "in the other direction");
-        }
+        let in_return = match expected {
+            Some(Cause::AnotherNode) => continue,
+            // The member must not be blamed for the directory of the other process.
+            Some(Cause::AnotherDirectory) => Some(Cause::Unknown),
+            same => same,
+        };
+        assert_eq!(diagnose(&other, 1, member).await, in_return, "in the other direction");
     }
 }
 

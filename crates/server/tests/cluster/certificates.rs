@@ -185,10 +185,10 @@ fn the_status_follows_each_reloaded_certificate() {
     assert!(http_get(&admin, "/metrics").contains("aryavarth_certificate_warning_seconds{"));
     files.issue_for("localhost", 9, &authority, YEAR);
 
-    // An expired authority matters only if no valid one is beside it.
+    // An expired authority is mentioned only if no valid one is beside it.
     let expired = Authority::valid_until(2001);
     files.trust(1, &[&expired]);
-    expect("at-risk", "in peer-tls-ca-cert-file expired on");
+    expect("ok", "in peer-tls-ca-cert-file expired on");
     files.trust(1, &[&expired, &authority]);
     reload(&cluster);
     await_no_problems(&cluster);
