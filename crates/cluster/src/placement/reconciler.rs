@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{
-    Change, Limits, META_GROUP, Mode, NodeId, NodeState, Observed, Reachability, ShardId, Step,
-    Topology, log_group, next_step,
+    Address, Applied, Change, Limits, META_GROUP, Mode, NodeId, NodeState, Observed, Reachability,
+    ShardId, Step, Topology, log_group, next_step,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -216,10 +216,17 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
         let node = topology.node(id)?;
         let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
         let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
-        let change = if (&node.client, &node.peer) != (&client, &peer) {
-            Change::SetAddresses { node: id, client, peer }
+        let set = |client: &Address, peer: &Address| Change::SetAddresses {
+            node: id,
+            client: client.clone(),
+            peer: peer.clone(),
+        };
+        // The topology swaps the addresses of two nodes only if all changed ones belong to the other
+        // node. If that holds for just one of them, they are changed one after the other.
+        let changes = if (&node.client, &node.peer) != (&client, &peer) {
+            vec![set(&client, &peer), set(&client, &node.peer), set(&node.client, &peer)]
         } else if node.zone != zone {
-            Change::SetZone { node: id, zone }
+            vec![Change::SetZone { node: id, zone }]
         } else {
             return None;
         };
@@ -231,7 +238,7 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
         {
             return None;
         }
-        topology.clone().apply(&change).is_ok().then_some(change)
+        changes.into_iter().find(|change| topology.clone().apply(change) == Ok(Applied::Changed))
     })
 }
 

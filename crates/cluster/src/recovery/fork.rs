@@ -262,10 +262,10 @@ fn forked_topology(
     }
     for Node { id, client, peer, .. } in kept {
         let node = *id;
-        // Clients must not be redirected to the original cluster, where their passwords are valid too.
-        // Each node reports its real address when it starts.
-        let client = Address::new(&format!("node-{node}.invalid"), client.port())?;
-        changes.push(Change::SetAddresses { node, client, peer: peer.clone() });
+        // Neither nodes nor clients may be directed to the original cluster, where the passwords are
+        // valid too. Each node reports its real addresses when it starts.
+        let unknown = |old: &Address| Address::new(&format!("node-{node}.invalid"), old.port());
+        changes.push(Change::SetAddresses { node, client: unknown(client)?, peer: unknown(peer)? });
         changes.push(Change::SetNodeState { node, state: NodeState::Active });
         changes.push(Change::forget_leaving(node));
         changes.push(Change::note_corruption(node, None));

@@ -218,6 +218,22 @@ fn all_nodes_restart_at_addresses_that_other_nodes_had() {
 }
 
 #[test]
+fn nodes_swap_their_peer_addresses_and_get_new_client_addresses() {
+    let world = World::new();
+    let _entered = world.enter();
+    let mut places = production(&world);
+    places.iter_mut().for_each(Place::kill);
+    let peers: Vec<SocketAddr> = places.iter().map(|place| place.peer).collect();
+    places.iter_mut().for_each(Place::relocate);
+    for (place, index) in places.iter_mut().zip([0, 2, 1]) {
+        place.peer = peers[index];
+    }
+    let start = listed(&places);
+    boot_all(&mut places, &start);
+    assert_serving(&places);
+}
+
+#[test]
 fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     let world = World::new();
     let _entered = world.enter();

@@ -98,7 +98,7 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
 }
 
 #[test]
-fn a_fork_keeps_neither_an_odd_replica_nor_the_client_addresses_of_the_original() {
+fn a_fork_keeps_neither_an_odd_replica_nor_the_addresses_of_the_original() {
     let world = World::new();
     let _entered = world.enter();
     let places = three(&world);
@@ -107,7 +107,8 @@ fn a_fork_keeps_neither_an_odd_replica_nor_the_client_addresses_of_the_original(
     differences::save_as_odd(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
     let forked = fork_all(&snapshots).unwrap();
     assert!(!forked.nodes[0].shards.contains(&ShardId(2)), "{:?}", forked.nodes);
-    assert!(forked.topology.nodes().all(|node| node.client.host().ends_with(".invalid")));
+    let mut addresses = forked.topology.nodes().flat_map(|node| [&node.client, &node.peer]);
+    assert!(addresses.all(|address| address.host().ends_with(".invalid")));
 }
 
 #[test]
