@@ -153,6 +153,7 @@ impl Evidence<'_> {
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
         problems.extend(self.refused_connections(&unreachable));
         problems.extend(self.credential_risks());
+        problems.extend(self.second_cluster());
         problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
@@ -174,7 +175,8 @@ impl Evidence<'_> {
         };
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
-        problems.extend(self.unconfirmed_claims());
+        // A claim comes first, because it may explain why its node is unreachable.
+        problems.splice(..0, self.unconfirmed_claims());
         problems.extend(self.credential_notices());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         // The data and the member list of a replicated server move together.
@@ -248,8 +250,9 @@ impl Evidence<'_> {
         let (stopped, leaderless) = (of(OutageReason::NoMajority), of(OutageReason::NoLeader));
         let mut problems = Vec::new();
         if !stopped.is_empty() {
+            let down = self.mode().choose("down", "is down");
             let what =
-                format!("{} down: a majority of the copies is missing", self.service(&stopped));
+                format!("{} {down}: a majority of the copies is missing", self.service(&stopped));
             let advice =
                 self.misconfigured_majority_advice(diagnoses).unwrap_or(LOST_MAJORITY_ADVICE);
             problems.push(Problem { what, action: Some(advice.to_owned()) });
@@ -438,9 +441,17 @@ impl Evidence<'_> {
                      uses a copy of its directory, {fork}"
                 ),
             };
-            let what = format!("a process at {peer} claims to be node {node}, and is not accepted");
+            let what = format!("a process at {peer} has claimed to be node {node}, and was not accepted");
             Problem { what, action: Some(action) }
         })
+    }
+
+    /// Reports that the only node of this cluster has found that it was meant to be part of another one.
+    fn second_cluster(&self) -> Option<Problem> {
+        let is_alone = self.topology.nodes().len() == 1;
+        let mut findings = self.heartbeats.values().filter_map(|it| it.second_cluster.clone());
+        let action = findings.next().filter(|_| is_alone)?;
+        Some(Problem { what: "clients may find two clusters".to_owned(), action: Some(action) })
     }
 
     /// How to get another active node.

@@ -142,6 +142,7 @@ impl HeartbeatSender {
         let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
         let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
         let probes = known.probes.iter().map(|(node, cause)| (node.0, *cause)).collect();
+        let second_cluster = known.second_cluster.clone();
         drop(known);
         Heartbeat {
             run: self.service.heartbeats.run,
@@ -186,6 +187,7 @@ impl HeartbeatSender {
                 .map_or(0, |(term, _)| *term),
             profile: self.profile_digest(),
             backup_problem: self.service.health.backup_problem.lock().clone(),
+            second_cluster,
             upgrade: topology.and_then(|it| self.service.finalizer.offer(it.version())),
         }
     }

@@ -96,6 +96,7 @@ impl LastSeen {
                 && it.has_corrupt_records == heartbeat.has_corrupt_records
                 && it.cut_off_from == heartbeat.cut_off_from
                 && it.backup_problem == heartbeat.backup_problem
+                && it.second_cluster == heartbeat.second_cluster
         };
         let has_same_reports = |it: &Heartbeat| {
             heartbeat.led_as_in.is_some() || are_equivalent(&it.led, &heartbeat.led)

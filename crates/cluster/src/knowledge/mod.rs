@@ -71,6 +71,8 @@ pub(crate) struct Known {
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
     pub claimants: Claimants,
+    /// Why this node, which is alone in its cluster, appears to belong to another cluster.
+    pub second_cluster: Option<String>,
     /// Why the last probe of each suspect node has failed.
     pub probes: BTreeMap<NodeId, Cause>,
     /// Heartbeats that reach only other voters of the meta group.

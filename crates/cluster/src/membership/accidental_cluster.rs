@@ -57,7 +57,7 @@ impl AccidentalClusterDetector {
     }
 
     /// Ends a node that is alone in its cluster, was just started, and belongs to another cluster.
-    /// If it may have served clients, it only logs an error.
+    /// If it may have served clients, it only reports that in its log and its status.
     pub(crate) async fn run(self) {
         let begun = Instant::now();
         let mut asked = None;
@@ -71,7 +71,9 @@ impl AccidentalClusterDetector {
             }
             let Some(why) = mistake else { continue };
             if is_old || self.has_keys_of_clients() {
-                return tracing::error!(why, "clients may find two clusters");
+                tracing::error!(why, "clients may find two clusters");
+                self.knowledge.lock().second_cluster = Some(why);
+                return;
             }
             return self.context.host.shutdown(NodeError::Refused(why));
         }
@@ -92,7 +94,8 @@ impl AccidentalClusterDetector {
             if matches!(greeting, Err(Error::Refused(Refusal::AnotherCluster))) {
                 return Some(format!(
                     "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
-                     join: move it away and start with --join again, or start it without"
+                     join: move it away and start with --join again, or start it without. Copies become one cluster only if \
+                     one `aryavarth cluster fork` names them all"
                 ));
             }
         }

@@ -127,6 +127,10 @@ impl AddressGuard {
         let node = NodeId(claim.node);
         let topology = self.check_identity(claim)?;
         if node == self.identity.node {
+            // A proxy in the `join` setting may have led this node's own claim back to it.
+            if claim.peer != self.context.options.peer {
+                self.note_claimant(node, claim.peer);
+            }
             return Ok(Verdict::Duplicate { running_at: self.context.options.peer.to_string() });
         }
         // The topology has forgotten the address of a removed node. Such a node displaces no member.

@@ -143,8 +143,9 @@ pub(crate) async fn await_acceptance(
     }
 }
 
-/// Sends a claim to all addresses concurrently. Returns the first conclusive verdict,
-/// or otherwise the objection from the lowest address, so that the advice stays the same.
+/// Sends a claim to all addresses concurrently, and returns as soon as a member accepts it. Otherwise
+/// all members get to see the claim, so that each can report it. The result is then the most conclusive
+/// objection, and among equal ones that from the lowest address, so that the advice stays the same.
 async fn ask_all(
     options: &ClusterOptions,
     claim: Claim,
@@ -156,12 +157,14 @@ async fn ask_all(
     let mut objections = Vec::new();
     while let Some((address, verdict)) = answers.next().await {
         match verdict {
-            Some(objection @ Verdict::Unconfirmed { .. }) => objections.push((address, objection)),
-            Some(verdict) => return Some(verdict),
+            Some(accepted @ Verdict::Accepted(_)) => return Some(accepted),
+            Some(objection) => objections.push((address, objection)),
             None => {}
         }
     }
-    objections.into_iter().min_by_key(|(address, _)| *address).map(|(_, objection)| objection)
+    let is_open = |objection: &Verdict| matches!(objection, Verdict::Unconfirmed { .. });
+    let first = objections.into_iter().min_by_key(|(address, it)| (is_open(it), *address));
+    first.map(|(_, objection)| objection)
 }
 
 /// Sends a claim to the process at `address`. Returns `None` unless a member of the same cluster

@@ -315,6 +315,9 @@ pub struct Heartbeat {
     /// Why its backup is failing or stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_problem: Option<String>,
+    /// Why the node, which is alone in its cluster, appears to belong to another cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_cluster: Option<String>,
 }
 
 /// A cluster version that a node supports, and that its cluster does not have yet.

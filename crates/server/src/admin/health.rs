@@ -159,7 +159,12 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let behind = cluster.member().map_or(0, |member| member.replicas_behind());
     let are_few = leaderless.len() <= MAX_NAMED;
     let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
-    let advice = if has_majorities { String::new() } else { format!(": {LOST_MAJORITY_ADVICE}") };
+    let is_misconfigured = view.summary.unreachable.iter().any(|it| it.cause.is_misconfiguration());
+    let advice = match (has_majorities, is_misconfigured) {
+        (true, _) => String::new(),
+        (false, true) => ": other nodes refuse connections; see `aryavarth cluster status`".into(),
+        (false, false) => format!(": {LOST_MAJORITY_ADVICE}"),
+    };
     match leaderless.len() {
         0 if behind > 0 => {
             Some(format!("{} {} yet to catch up", replicas(behind), mode.choose("have", "has")))

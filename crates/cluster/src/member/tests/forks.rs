@@ -98,6 +98,24 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
 }
 
 #[test]
+fn snapshots_that_were_forked_one_by_one_report_that_they_are_separate_clusters() {
+    let world = World::new();
+    let _entered = world.enter();
+    let places = three(&world);
+    write_keys(&places, "1");
+    await_keys(&places, "1");
+    let mut snapshots: Vec<Place> = places[..2].iter().map(Place::copy).collect();
+    for snapshot in snapshots.chunks(1) {
+        fork_all(snapshot).unwrap();
+    }
+    boot_all(&mut snapshots);
+    world.eventually("the status has the cause", || {
+        let problems = snapshots[0].running().member().known().summary.problems.clone();
+        problems.iter().any(|it| it.what.contains("two clusters")).then_some(())
+    });
+}
+
+#[test]
 fn a_fork_keeps_neither_an_odd_replica_nor_the_addresses_of_the_original() {
     let world = World::new();
     let _entered = world.enter();
