@@ -12,9 +12,10 @@
 //! | members answer, but none has evidence | it waits, and logs the command that confirms the address |
 //! | no member answers | it starts, because the whole cluster may have moved |
 //!
-//! Each objection leaves a mark in the directory, which only an acceptance removes. A marked directory
-//! waits even if no member answers. Otherwise a copy that a supervisor keeps restarting would start
-//! as soon as the original cluster is unreachable for a few seconds.
+//! A final or lasting objection leaves a mark in the directory, which is removed when a member accepts
+//! the process, or when the directory returns to its recorded address. A marked directory waits even if
+//! no member answers. Otherwise a copy that a supervisor keeps restarting would start as soon as the
+//! original cluster is unreachable for a few seconds.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use aryavarth_topology::{NodeId, Topology};
 use futures_util::StreamExt as _;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
 
 use crate::Start;
 use crate::error::NodeError;
@@ -34,6 +36,7 @@ use crate::membership::joining;
 use crate::messages::addresses::{Claim, Verdict};
 use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::options::ClusterOptions;
+use crate::timeouts::FAILURE_TIMEOUT;
 
 /// The file that marks a directory to whose address a member has objected.
 pub(crate) const UNCONFIRMED_MARK: &str = "cluster.unconfirmed";
@@ -43,6 +46,9 @@ const MARK_TEXT: &str =
 const CLAIM_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// How long the lookup of a host name may take.
 const LOOKUP_TIMEOUT: Timeout = Timeout::from_secs(2);
+/// How long members must have objected before the directory is marked. They also object briefly to a
+/// node that has really moved, until its old process is overdue and their name lookups are current.
+const LASTING_OBJECTION: Duration = Duration::from_secs(20);
 /// Delay before a waiting process repeats its claim.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -86,30 +92,39 @@ pub(crate) async fn await_acceptance(
         return Ok(());
     };
     let claim = Claim::of(identity, options.peer, Some(&topology));
+    let is_marked = || Ok::<_, NodeError>(data_dir.read(UNCONFIRMED_MARK)?.is_some());
     if !claim.has_moved {
-        return Ok(());
+        return if is_marked()? { data_dir.remove(UNCONFIRMED_MARK) } else { Ok(()) };
     }
     let node = identity.node;
     let old_address = topology.node(node).map(|it| it.peer.to_string()).unwrap_or_default();
-    let mut is_marked = data_dir.read(UNCONFIRMED_MARK)?.is_some();
+    let begun = Instant::now();
     let mut logged = BTreeSet::new();
     loop {
         let others = topology.nodes().filter(|other| other.id != node);
         let mut targets: BTreeSet<String> = others.map(|other| other.peer.to_string()).collect();
         let contacts = join_all(start.contacts().iter().map(|name| resolve(options, name))).await;
         targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
-        let asked =
-            join(ask(options, None, claim, &old_address), ask_all(options, claim, &targets));
-        let verdict = match asked.await {
+        // The old address of a node that has moved often drops packets, so it gets less time.
+        let timeout = options.timing.of(FAILURE_TIMEOUT);
+        let ask_original = tokio::time::timeout(timeout, ask(options, None, claim, &old_address));
+        let (from_old_address, from_others) =
+            join(ask_original, ask_all(options, claim, &targets)).await;
+        let verdict = match from_old_address.ok().flatten() {
             // The original outranks a member that accepts this process, which may be a copy too.
-            (duplicate @ Some(Verdict::Duplicate { .. }), _) => duplicate,
-            (from_old_address, from_others) => from_others.or(from_old_address),
+            duplicate @ Some(Verdict::Duplicate { .. }) => duplicate,
+            from_old_address => from_others.or(from_old_address),
         };
-        if !is_marked && !matches!(verdict, None | Some(Verdict::Accepted(_))) {
-            is_marked = true;
-            if let Err(error) = data_dir.replace(UNCONFIRMED_MARK, MARK_TEXT.as_bytes()) {
-                tracing::warn!(%error, "{UNCONFIRMED_MARK} cannot be written");
-            }
+        let deserves_mark = match verdict {
+            None | Some(Verdict::Accepted(_)) => false,
+            Some(Verdict::Unconfirmed { .. }) => begun.elapsed() >= LASTING_OBJECTION,
+            Some(Verdict::Duplicate { .. } | Verdict::Removed(_)) => true,
+        };
+        if deserves_mark
+            && !is_marked()?
+            && let Err(error) = data_dir.replace(UNCONFIRMED_MARK, MARK_TEXT.as_bytes())
+        {
+            tracing::warn!(%error, "{UNCONFIRMED_MARK} cannot be written");
         }
         let reason = match verdict {
             Some(Verdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
@@ -121,10 +136,10 @@ pub(crate) async fn await_acceptance(
             Some(Verdict::Unconfirmed { member, .. }) => {
                 format!("the cluster has not confirmed the new address. {}", claim.advice(&member))
             }
-            None if is_marked => format!(
+            None if is_marked()? => format!(
                 "no member answers, and the cluster has not accepted this directory before. If it is a copy, stop \
                  the process and make a separate cluster of it with `aryavarth cluster fork`. If all nodes have \
-                 moved, delete {} and restart the process",
+                 moved, delete {}",
                 data_dir.directory().join(UNCONFIRMED_MARK).display()
             ),
             None => {

@@ -7,6 +7,7 @@ use aryavarth_topology::NodeId;
 use super::harness::{Boot, Place, await_stable, listed, replicated, write};
 use super::lives::{all, three};
 use super::world::World;
+use crate::membership::claims::UNCONFIRMED_MARK;
 use crate::repair::replacement::is_being_replaced;
 use crate::{AdminRequest, NodeError, Start};
 
@@ -149,7 +150,12 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
     let mut places = production(&world);
     places[1].kill();
     set_address(&places[0], 2, world.new_address()).unwrap();
+    let registered = std::mem::replace(&mut places[1].peer, world.new_address());
+    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Waits);
+    places[1].peer = registered;
     assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Runs);
+    // The refusal must not keep the node from starting first when the whole cluster moves later.
+    assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARK).unwrap(), None);
     assert_serving(&places);
 }
 

@@ -159,12 +159,12 @@ impl<'w> Place<'w> {
     }
 
     /// Starts the node as the server does, including the checks that precede the opening of its
-    /// store. A node that is still waiting after some seconds is killed.
+    /// store. A node that is still waiting after 22 seconds is killed.
     pub fn boot(&mut self, start: Start) -> Result<Boot, NodeError> {
         let options = self.options();
         let opening =
             open_or_replace(&options, OnCorruption::Replace, self.store_options(), &start);
-        let opening = tokio::time::timeout(Duration::from_secs(10), opening);
+        let opening = tokio::time::timeout(Duration::from_secs(22), opening);
         let Ok(opened) = self.world.run(&self.world.new_host(), opening) else {
             return Ok(Boot::Waits);
         };
