@@ -150,6 +150,8 @@ impl Evidence<'_> {
         // A stall comes first, because it explains the missing copies and the outages that it causes.
         let mut problems: Vec<Problem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
+        // A claim may explain why its node is unreachable, and then has the better advice.
+        problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
         problems.extend(self.refused_connections(&unreachable));
         problems.extend(self.credential_risks());
@@ -175,8 +177,7 @@ impl Evidence<'_> {
         };
         // A drain that waits endangers no shard.
         problems.extend(self.waiting_drains());
-        // A claim comes first, because it may explain why its node is unreachable.
-        problems.splice(..0, self.unconfirmed_claims());
+        problems.extend(self.unconfirmed_claims(|node| !self.is_unreachable(node)));
         problems.extend(self.credential_notices());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         // The data and the member list of a replicated server move together.
@@ -430,9 +431,12 @@ impl Evidence<'_> {
     }
 
     /// Reports the processes that claim to be a node from another address. They are kept out of the
-    /// cluster, so they do not put it at risk.
-    fn unconfirmed_claims(&self) -> impl Iterator<Item = Problem> {
-        self.claimants.iter().map(|(node, peer)| {
+    /// cluster, so they alone do not put it at risk.
+    fn unconfirmed_claims(
+        &self,
+        include: impl Fn(NodeId) -> bool,
+    ) -> impl Iterator<Item = Problem> {
+        self.claimants.iter().filter(move |(node, _)| include(**node)).map(|(node, peer)| {
             let fork = "stop it and make a separate cluster of it with `aryavarth cluster fork`";
             let action = match self.is_reachable(*node) {
                 true => format!("the node is running, so that process uses a copy of its directory: {fork}"),

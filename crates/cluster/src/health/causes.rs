@@ -54,7 +54,7 @@ impl Evidence<'_> {
         best.into_values().filter(counts).collect()
     }
 
-    fn is_unreachable(&self, node: NodeId) -> bool {
+    pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Unreachable)
     }
 

@@ -72,10 +72,19 @@ impl AccidentalClusterDetector {
             let Some(why) = mistake else { continue };
             if is_old || self.has_keys_of_clients() {
                 tracing::error!(why, "clients may find two clusters");
-                self.knowledge.lock().second_cluster = Some(why);
-                return;
+                return self.report_in_status().await;
             }
             return self.context.host.shutdown(NodeError::Refused(why));
+        }
+    }
+
+    /// Keeps the status informed for as long as the `join` setting leads to another cluster. A single
+    /// call from another cluster is not reported there, because its address may merely have been reused.
+    async fn report_in_status(&self) {
+        while self.knowledge.is_alone() && !self.lifetime.is_stopping() {
+            let why = self.was_to_join_others().await;
+            self.knowledge.lock().second_cluster = why;
+            self.lifetime.rest(LATER).await;
         }
     }
 
