@@ -59,8 +59,11 @@ pub struct Data {
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// How often a new name or deadline has copied a record of medium length.
     pub(crate) copied_records: AtomicU32,
-    /// See [`commit_polls`](Data::commit_polls).
-    commit_polls: AtomicU64,
+}
+
+thread_local! {
+    /// How often this thread has checked whether a batch is committed.
+    static COMMIT_POLLS: Arc<AtomicU64> = Arc::default();
 }
 
 /// The fields of [`Data`] that its server creates.
@@ -89,7 +92,6 @@ impl Data {
             cluster,
             memory,
             eviction,
-            commit_polls: AtomicU64::new(0),
             shutdown: Shutdown::default(),
             host: Box::new(host),
             lock_changes: AtomicU64::new(0),
@@ -283,7 +285,7 @@ impl Data {
         let (mut last_lease, mut is_lost) = (clock::monotonic(), false);
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|_| {
-            self.commit_polls.fetch_add(1, Ordering::Relaxed);
+            COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
             let now = clock::monotonic();
             if shard.as_ref().is_none_or(|shard| shard.lease().is_some()) {
                 last_lease = now;
@@ -306,7 +308,7 @@ impl Data {
         self.await_commit(batch)?;
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|state| {
-            self.commit_polls.fetch_add(1, Ordering::Relaxed);
+            COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
             !state.is_paused() || self.shutdown.is_closing()
         }));
         Ok(())
@@ -317,10 +319,10 @@ impl Data {
         self.store.failure().is_some()
     }
 
-    /// Returns a counter that grows while any thread waits for a commit. The watchdog adds it to the
-    /// progress of the threads that commit, because a wait for slow followers is not a stall of this node.
-    pub fn commit_polls(&self) -> u64 {
-        self.commit_polls.load(Ordering::Relaxed)
+    /// Returns a counter that grows while the calling thread waits for a commit. The watchdog adds it to
+    /// the progress of that thread, because a wait for slow followers is not a stall of this node.
+    pub fn commit_polls_of_this_thread() -> Arc<AtomicU64> {
+        COMMIT_POLLS.with(Arc::clone)
     }
 
     /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.

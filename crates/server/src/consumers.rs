@@ -2,6 +2,7 @@
 //! other, and keeps those that wait. It also describes the expiry of keys.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -77,9 +78,9 @@ fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<Consumer> = Vec::new();
     let progress = Arc::<Progress>::default();
     let watched = Arc::downgrade(&progress);
-    let data = Arc::downgrade(&server.data);
+    let commit_polls = Data::commit_polls_of_this_thread();
     server.watchdog.watch(Activity::Changes, move || {
-        Some(watched.upgrade()?.sample()? + data.upgrade()?.commit_polls())
+        Some(watched.upgrade()?.sample()? + commit_polls.load(Ordering::Relaxed))
     });
     loop {
         progress.advance();

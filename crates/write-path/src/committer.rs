@@ -31,6 +31,8 @@ use crate::metrics::LogMetrics;
 
 /// Workers commit by themselves only while syncs are at most this slow.
 const QUICK_SYNC: Duration = Duration::from_millis(1);
+/// Workers commit by themselves only up to this many unsynced bytes, because a long sync would stall them.
+const QUICK_SYNC_BYTES: u64 = 4 << 20;
 /// Maximum time between two checks of the policy and of the free space.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -244,10 +246,12 @@ pub struct Committer {
 
 impl Committer {
     /// Commits the waiting batches on the calling thread, an otherwise idle worker. Returns whether
-    /// it did: not if another thread is committing, or if the disk is slow.
+    /// it did: not if another thread is committing, or if the sync may be slow.
     pub fn commit_here(&self) -> bool {
         let last_sync = Duration::from_nanos(self.queue.last_sync_nanos.load(Ordering::Relaxed));
-        if last_sync > QUICK_SYNC {
+        if last_sync > QUICK_SYNC
+            || self.queue.unsynced_bytes.load(Ordering::Relaxed) > QUICK_SYNC_BYTES
+        {
             return false;
         }
         let Some(_committing) = self.queue.committing.try_lock() else { return false };

@@ -64,18 +64,19 @@ impl LocalLog {
 impl Log for LocalLog {
     fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         self.queue.metrics().batch(&proposed.batch);
-        self.queue.note_written(proposed.batch.bytes());
         // After a change of the policy, batches in flight must come first.
         if self.policy.get() != Durability::Always && self.queue.is_idle() {
             let written = self.store.write_unsynced(&proposed.batch);
             // If the outcome is unknown, the log may have the batch.
             if written.as_ref().err().is_none_or(aryavarth::Error::is_outcome_unknown) {
+                self.queue.note_written(proposed.batch.bytes());
                 self.queue.mark_unsynced();
             }
             written?;
             return Ok(Accepted::Committed);
         }
         let appended = self.store.append(&proposed.batch)?;
+        self.queue.note_written(proposed.batch.bytes());
         self.queue.push(Entry::Appended(Arc::clone(proposed), appended));
         Ok(Accepted::InFlight)
     }

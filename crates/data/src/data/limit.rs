@@ -60,8 +60,8 @@ impl Data {
 
     /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.
     pub fn awaited_eviction_steps(&self) -> Option<u64> {
-        let steps = self.eviction.steps.load(std::sync::atomic::Ordering::Relaxed);
-        (self.storing() == Storing::Waiting).then(|| steps + self.commit_polls())
+        let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
+        (self.storing() == Storing::Waiting).then_some(steps)
     }
 
     /// Called before a command runs. `stores` returns whether it may store something.

@@ -28,7 +28,7 @@ mod uses;
 mod volume;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -73,8 +73,9 @@ pub struct Eviction {
     pub uses: Uses,
     /// Number of keys evicted since the start, or since `CONFIG RESETSTAT`.
     pub evicted: AtomicU64,
-    /// Number of times that the thread has compared the data with its limits, for the watchdog.
-    pub(crate) steps: AtomicU64,
+    /// Counts, for the watchdog, how often the thread has compared the data with its limits or has
+    /// checked whether its evictions are committed.
+    pub(crate) steps: OnceLock<Arc<AtomicU64>>,
     signal: Arc<Signal>,
 }
 
@@ -86,6 +87,11 @@ struct Signal {
 }
 
 impl Eviction {
+    /// Records progress. Only the thread that evicts may call this.
+    fn note_step(&self) {
+        self.steps.get_or_init(Data::commit_polls_of_this_thread).fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Applies the settings.
     pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
         let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
@@ -191,7 +197,7 @@ impl Evictor {
         data.eviction.uses.age(&data.store);
         if data.store.is_counting() {
             data.store.count_some(COUNTED_AT_ONCE);
-            data.eviction.steps.fetch_add(1, Ordering::Relaxed);
+            data.eviction.note_step();
             data.limit.compare(data);
             return Some(Vec::new());
         }
@@ -243,7 +249,7 @@ impl Evictor {
     /// What this node must evict now. Lets commands that store something wait, if
     /// necessary.
     fn excess(&mut self, data: &Data) -> Amount {
-        data.eviction.steps.fetch_add(1, Ordering::Relaxed);
+        data.eviction.note_step();
         let (excess, policy) = data.limit.compare(data);
         if self.policy.replace(policy) != Some(policy) {
             (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);
