@@ -266,10 +266,13 @@ impl SharedClock {
             Some(correction) => Some(correction),
             // They disagree. The earliest clock does the least harm.
             None if !reported.is_empty() => reported.iter().min().copied(),
-            None => majority_time(&guessed, members).or_else(|| {
-                // Enough nodes answer to lead a shard, but not enough to agree on the time.
-                (waited > self.timing.of(TIMEOUT)).then(|| guessed.iter().min().copied()).flatten()
-            }),
+            None => majority_time(&guessed, members)
+                .or_else(|| majority_time(&self.wall_clock_offsets(), members))
+                .or_else(|| {
+                    // Enough nodes answer to lead a shard, but not enough to agree on the time.
+                    let has_timed_out = waited > self.timing.of(TIMEOUT);
+                    has_timed_out.then(|| guessed.iter().min().copied()).flatten()
+                }),
         };
         let Some(correction) = correction else { return };
         self.correct(correction);
@@ -279,6 +282,17 @@ impl SharedClock {
                 "using the time of the other nodes: this machine's clock differs"
             );
         }
+    }
+
+    /// Returns the milliseconds by which the wall clock of each node is ahead of this clock.
+    ///
+    /// A clock that is not set yet continues from what the wall clock showed when the process started.
+    /// If the wall clock was corrected since then, for example by NTP, only these offsets show it.
+    fn wall_clock_offsets(&self) -> Vec<i64> {
+        let own = self.deviation();
+        let others = self.others();
+        let deviations = others.values().filter_map(Seen::deviation).chain([own]);
+        deviations.map(|deviation| -deviation).collect()
     }
 
     /// Corrects the clock, if a majority of the set clocks agrees.
@@ -395,6 +409,17 @@ mod tests {
                 assert!(reading.is_set && reading.deviation == 0 && !reading.is_wrong(), "{late}");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wall_clock_that_was_corrected_after_the_start_counts_for_the_majority() {
+        // The other node started while its wall clock was 9 s behind, and the third node is down.
+        let clock = overdue_clock();
+        let reading = ClockReading { deviation: -9_000, is_set: false, ..behind(&clock, 9_000) };
+        clock.note_answer(MEMBERS[1], reading, ago(0));
+        clock.compare(&MEMBERS, Demand::Waiting);
+        assert!(clock.is_set());
+        assert_eq!(clock.reading().deviation, 0);
     }
 
     #[tokio::test(start_paused = true)]
