@@ -49,6 +49,9 @@ pub struct Cluster {
     pub today: UnixMillis,
     /// Machines whose wall clocks are wrong.
     pub wrong_clocks: BTreeSet<MachineId>,
+    /// Whether threads and disks stall. A stall lasts for seconds and leaves less time for other
+    /// faults, so only every fourth seed has them.
+    pub has_stalls: bool,
 }
 
 impl Cluster {
@@ -88,6 +91,7 @@ impl Cluster {
             clocks: Clocks::default(),
             today: SimDisk::new().wall_clock(),
             wrong_clocks: BTreeSet::new(),
+            has_stalls: seed % 4 == 1,
         }
     }
 

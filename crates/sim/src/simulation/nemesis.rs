@@ -86,6 +86,7 @@ impl Nemesis {
         let faults = FAULTS.map(|(fault_kind, weight)| match fault_kind {
             // Nodes that replace themselves need no operator.
             FaultKind::CorruptDisk if cluster.replaces_itself() => (fault_kind, OFTEN),
+            FaultKind::Stall if !cluster.has_stalls => (fault_kind, 0),
             _ => (fault_kind, weight),
         });
         change_network(cluster);
