@@ -27,8 +27,12 @@ pub struct Judge<'a> {
 impl Judge<'_> {
     fn connect_to_leader(&self, shard: ShardId) -> Option<Connection> {
         let carrier = self.cluster.carrier(shard);
-        let leader =
-            self.cluster.machines.values().find(|machine| machine.leads_any(&[carrier]))?;
+        // A new shard answers before the topology lists it. If the response to the order for its
+        // split is lost, the topology lags until that order times out.
+        let mut candidates = (carrier.0..=shard.0).rev().map(ShardId);
+        let leader = candidates.find_map(|candidate| {
+            self.cluster.machines.values().find(|machine| machine.leads_any(&[candidate]))
+        })?;
         Some(Connection::new(&leader.process()?.running.server))
     }
 
