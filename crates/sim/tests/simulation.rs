@@ -150,7 +150,7 @@ fn a_stale_overlay_after_a_change_of_leaders_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 0);
+    find(Planted::SnapshotWithoutTail, 7);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_purge_that_comes_too_early_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_node_that_goes_by_its_own_clock_is_found() {
-    find(Planted::ClockNotCompared, 6);
+    find(Planted::ClockNotCompared, 9);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn dropping_a_copy_while_another_is_missing_is_found() {
-    let (_, violation) = find(Planted::CopiesNotCounted, 42);
+    let (_, violation) = find(Planted::CopiesNotCounted, 34);
     assert!(violation.contains("copy"), "{violation}");
 }
 
