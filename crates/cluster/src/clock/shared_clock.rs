@@ -90,6 +90,11 @@ impl Seen {
     }
 }
 
+/// Returns the milliseconds by which the shared clock is ahead of each known wall clock, including this host's.
+fn deviations<'a>(others: impl Iterator<Item = &'a Seen>, own: i64) -> Vec<i64> {
+    others.filter_map(Seen::deviation).chain([own]).collect()
+}
+
 /// How another shared clock differs from this one, by a response.
 #[derive(Clone, Copy, Debug)]
 struct Measured {
@@ -290,9 +295,8 @@ impl SharedClock {
     /// If the wall clock was corrected since then, for example by NTP, only these offsets show it.
     fn wall_clock_offsets(&self) -> Vec<i64> {
         let own = self.deviation();
-        let others = self.others();
-        let deviations = others.values().filter_map(Seen::deviation).chain([own]);
-        deviations.map(|deviation| -deviation).collect()
+        let deviations = deviations(self.others().values(), own);
+        deviations.into_iter().map(|deviation| -deviation).collect()
     }
 
     /// Corrects the clock, if a majority of the set clocks agrees.
@@ -328,7 +332,7 @@ impl SharedClock {
     fn compare_wall_clocks(&self, members: usize) {
         let own = self.deviation();
         let seen: Vec<Seen> = self.others().values().copied().collect();
-        let deviations: Vec<i64> = seen.iter().filter_map(Seen::deviation).chain([own]).collect();
+        let deviations = deviations(seen.iter(), own);
         // Only the voters of the meta group have readings of all nodes. The others use theirs.
         let reported: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
         let agreed = majority_time(&deviations, members)
