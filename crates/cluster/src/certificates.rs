@@ -17,11 +17,11 @@ const LAST_DATE: u64 = 253_402_300_799;
 pub enum CertificateFile {
     /// The certificate that the server presents to clients.
     Server,
-    /// The authorities of clients' certificates.
+    /// The CA certificates with which the server verifies its clients.
     ClientAuthorities,
     /// The certificate that a node presents to other nodes.
     Peer,
-    /// The authorities of other nodes' certificates.
+    /// The CA certificates with which a node verifies other nodes.
     PeerAuthorities,
 }
 

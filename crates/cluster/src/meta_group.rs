@@ -190,7 +190,8 @@ impl MetaGroup {
                 {
                     tracing::info!(epoch = topology.epoch().0, name, "weights of shards changed");
                 }
-                // The orders that carry out such a change are logged in the terms of a replicated server.
+                // This line would mention shards, which a replicated server hides from its operator.
+                // The reconciler logs the same step in terms of leaders and followers.
                 _ if topology.mode() == Mode::Replicated && change.shard().is_some() => {
                     tracing::debug!(epoch = topology.epoch().0, ?change, "topology changed");
                 }

@@ -22,7 +22,7 @@ const MISCONFIGURED_MAJORITY_ADVICE: &str = "the missing nodes are running but c
 /// What the cluster can do about a node whose data does not return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastResort {
-    /// The other nodes have all data, so the node can be removed.
+    /// The other nodes hold a copy of all its data, so the node can be removed without a loss.
     Remove,
     /// The node may have data that no other node has.
     Wait,

@@ -193,7 +193,7 @@ fn read(file: CertificateFile, path: &Path) -> Vec<Certificate> {
     certificates
 }
 
-/// Returns the period in which a certificate is valid, since 1970.
+/// Returns the start and end of a certificate's validity, as durations since the Unix epoch.
 fn validity(certificate: &Certificate) -> Range<Duration> {
     let validity = certificate.tbs_certificate().validity();
     validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration()
