@@ -130,8 +130,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
             exp_annotations:
-              summary: "a has shards without a leader"
-              description: "A majority of their replicas is unreachable from it. Check the other nodes and the network."
+              summary: "a has replicas without a leader"
+              description: "It cannot reach a majority of the other replicas. Check the other nodes and the network."
   - name: CopiesMissing
     interval: 1m
     input_series:
@@ -152,8 +152,30 @@ tests:
         exp_alerts:
           - exp_labels: {job: "aryavarth", shard: "1", severity: "warning"}
             exp_annotations:
-              summary: "Shard 1 of aryavarth lacks a running replica"
-              description: "Start the missing node, or replace it. Another failure may stop the shard."
+              summary: "aryavarth lacks a running replica in shard 1"
+              description: "Start the missing node, or replace it. Another failure may make the data unavailable."
+  - name: CopiesMissing on a replicated server
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="a"}'
+        values: '1x70'
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="b"}'
+        values: '1x70'
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="c"}'
+        values: '1x9 stale'
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",node="2"}'
+        values: '0x70'
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",node="3"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthCopiesMissing, eval_time: 9m}
+      - alertname: AryavarthCopiesMissing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", severity: "warning"}
+            exp_annotations:
+              summary: "aryavarth lacks a running replica"
+              description: "Start the missing node, or replace it. Another failure may make the data unavailable."
   - name: FollowerBehind
     interval: 1m
     input_series:
@@ -184,7 +206,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "aryavarth", shard: "1", severity: "warning"}
             exp_annotations:
-              summary: "Shard 1 of aryavarth often elects a new leader"
+              summary: "aryavarth often elects a new leader in shard 1"
               description: "Look for a slow disk, an overloaded machine, or lost packets."
   - name: SlowWrites
     interval: 1m

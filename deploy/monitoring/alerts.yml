@@ -94,8 +94,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has shards without a leader"
-          description: "A majority of their replicas is unreachable from it. Check the other nodes and the network."
+          summary: "{{ $labels.instance }} has replicas without a leader"
+          description: "It cannot reach a majority of the other replicas. Check the other nodes and the network."
       - alert: AryavarthCopiesMissing
         expr: |-
           count by (job, shard) (aryavarth_shard_term)
@@ -103,20 +103,20 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} lacks a running replica"
-          description: "Start the missing node, or replace it. Another failure may stop the shard."
+          summary: "{{ $labels.job }} lacks a running replica{{ with $labels.shard }} in shard {{ . }}{{ end }}"
+          description: "Start the missing node, or replace it. Another failure may make the data unavailable."
       - alert: AryavarthFollowerBehind
         expr: aryavarth_shard_follower_behind_seconds > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} does not catch up in shard {{ $labels.shard }}"
+          summary: "Node {{ $labels.node }} does not catch up{{ with $labels.shard }} in shard {{ . }}{{ end }}"
           description: "Check its disk, and its network to the leader."
       - alert: AryavarthFrequentElections
         expr: max by (job, shard) (delta(aryavarth_shard_term[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} often elects a new leader"
+          summary: "{{ $labels.job }} often elects a new leader{{ with $labels.shard }} in shard {{ . }}{{ end }}"
           description: "Look for a slow disk, an overloaded machine, or lost packets."
       - alert: AryavarthSlowWrites
         expr: |-

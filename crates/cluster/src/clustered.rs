@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Role, Timing};
-use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId};
+use aryavarth_topology::{META_GROUP, Mode, NodeId, Reachability, ShardId};
 
 use crate::host::Later;
 use crate::local_shards::LocalShards;
@@ -34,6 +34,11 @@ pub struct Standings {
 }
 
 impl Clustered {
+    /// Returns the mode of the cluster, or the default mode if this node has not joined one yet.
+    pub fn mode(&self) -> Mode {
+        self.views.newest().topology.as_ref().map(|it| it.mode()).unwrap_or_default()
+    }
+
     /// Whether the node has not started yet. It may belong to a cluster.
     pub fn is_starting(&self) -> bool {
         self.node.get().is_none()
@@ -116,7 +121,7 @@ impl Clustered {
     /// Counts the replicas of this node by who leads them. A replicated server counts only its data.
     pub fn standings(&self) -> Standings {
         let mut standings = Standings::default();
-        let mode = self.views.newest().topology.as_ref().map(|it| it.mode()).unwrap_or_default();
+        let mode = self.mode();
         for (_, group) in self.shards.groups().filter(|(shard, _)| mode.shows(*shard)) {
             let count = match (group.lease(), self.is_led(&group)) {
                 (Some(_), _) => &mut standings.led,

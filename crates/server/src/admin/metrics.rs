@@ -512,7 +512,7 @@ fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig
     }
     page.gauge(
         "aryavarth_backup_age",
-        "Age of the newest moment in the backup, for the shard of this leader that lags most",
+        "Age of the newest restorable point in time, for the data that this node leads",
         seconds,
         backups.age().as_secs_f64(),
     )?;

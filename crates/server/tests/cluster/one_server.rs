@@ -49,15 +49,21 @@ impl Operator {
         said
     }
 
-    /// Returns the checked body of a page of the admin endpoint.
-    fn page(&self, node: usize, path: &str) -> String {
+    /// Returns the body of a page of the admin endpoint.
+    fn fetch(&self, node: usize, path: &str) -> String {
         let mut stream = TcpStream::connect(&self.admin_addresses[node]).unwrap();
         write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         let (_, body) = response.split_once("\r\n\r\n").unwrap();
-        assert_plain(body);
         body.to_owned()
+    }
+
+    /// Returns the checked body of a page of the admin endpoint.
+    fn page(&self, node: usize, path: &str) -> String {
+        let body = self.fetch(node, path);
+        assert_plain(&body);
+        body
     }
 
     /// Checks all reports of a node, until its status contains `expected`.
@@ -69,6 +75,8 @@ impl Operator {
             for path in ["/readyz", "/status", "/api/events"] {
                 self.page(node, path);
             }
+            // The names of the metrics are the same in both modes, but their labels and help texts must be plain.
+            assert_plain(&self.fetch(node, "/metrics").replace("aryavarth_shard_", ""));
             assert_plain(&ask(&mut connect(&self.cluster, node), "INFO"));
             status.contains(expected).then_some(status)
         })

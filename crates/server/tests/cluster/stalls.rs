@@ -96,7 +96,7 @@ impl Nodes {
     fn await_leader_among(&self, nodes: &[usize]) -> usize {
         let leads = |node: &usize| {
             let metrics = get(&self.admins[*node], "/metrics");
-            metrics.contains("aryavarth_shard_leader{shard=\"1\"} 1")
+            metrics.contains("\naryavarth_shard_leader 1")
         };
         eventually_some("one of the nodes leads", || nodes.iter().copied().find(leads))
     }

@@ -4,6 +4,9 @@
 //! |---|---|
 //!  | `aryavarth_shard_*{shard}` | every node that has a replica, for that replica |
 //!  | `aryavarth_shard_follower_*{shard,node}` | the leader, for each follower |
+//!
+//! A replicated server uses the same names, so that alerts and dashboards still work after sharding
+//! is enabled. It reports only the group that holds the data, and omits the `shard` label.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,26 +16,39 @@ use aryavarth_cluster::{Clustered, Standings};
 use aryavarth_replication::{
     EntryId, EntryIndex, GroupStatus, MemberStatus, Role, SnapshotProgress,
 };
+use aryavarth_topology::Mode;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
 use super::Page;
 
 pub(super) fn of_cluster(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
-    let statuses: Vec<GroupStatus> =
-        cluster.shards.groups().map(|(_, group)| group.status()).collect();
+    let mode = cluster.mode();
+    let groups = cluster.shards.groups().filter(|(shard, _)| mode.shows(*shard));
+    let statuses: Vec<GroupStatus> = groups.map(|(_, group)| group.status()).collect();
     of_node(page, cluster, &statuses)?;
-    of_replicas(page, &statuses)?;
-    of_followers(page, &statuses)
+    of_replicas(page, mode, &statuses)?;
+    of_followers(page, mode, &statuses)
+}
+
+/// Returns the labels that identify a group and, if one is given, a member of that group.
+fn labels(
+    mode: Mode,
+    group: &GroupStatus,
+    member: Option<&MemberStatus>,
+) -> Vec<(&'static str, String)> {
+    let shard = mode.choose(Some(("shard", group.shard.to_string())), None);
+    let node = member.map(|member| ("node", member.node.to_string()));
+    shard.into_iter().chain(node).collect()
 }
 
 fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -> fmt::Result {
     let Standings { led, leaderless, .. } = cluster.standings();
-    page.gauge("aryavarth_cluster_replicas", "Shards held here", None, statuses.len() as u64)?;
-    page.gauge("aryavarth_cluster_led", "Shards led from here", None, led)?;
+    page.gauge("aryavarth_cluster_replicas", "Replicas on this node", None, statuses.len() as u64)?;
+    page.gauge("aryavarth_cluster_led", "Replicas on this node that are leaders", None, led)?;
     page.gauge(
         "aryavarth_cluster_leaderless",
-        "Shards held here without a known leader",
+        "Replicas on this node that know of no leader",
         None,
         leaderless,
     )?;
@@ -98,7 +114,7 @@ fn of_corruption(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
     )?;
     page.counter(
         "aryavarth_replica_comparisons",
-        "Comparisons of the replicas of a shard that this node has completed",
+        "Comparisons between replicas that this node has completed",
         None,
         get(&counts.comparisons),
     )?;
@@ -132,13 +148,17 @@ fn leads(status: &GroupStatus) -> bool {
     status.leadership.role == Role::Leader
 }
 
-fn of_replicas(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
+fn of_replicas(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt::Result {
     let of_id = |id: Option<EntryId>| id.map_or(0, |id| id.index.0);
     let mut each = |name, help, value: &dyn Fn(&GroupStatus) -> u64| {
         let mut family = page.describe(name, help, None, MetricType::Gauge)?;
         for status in statuses {
-            let labels = [("shard", status.shard.to_string())];
-            family.encode_family(&labels)?.encode_gauge(&value(status))?;
+            let labels = labels(mode, status, None);
+            if labels.is_empty() {
+                family.encode_gauge(&value(status))?;
+            } else {
+                family.encode_family(&labels)?.encode_gauge(&value(status))?;
+            }
         }
         Ok(())
     };
@@ -160,15 +180,14 @@ fn of_replicas(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
     each("aryavarth_shard_log_entries", "Entries held for followers", &GroupStatus::held)
 }
 
-fn of_followers(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
+fn of_followers(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt::Result {
     let mut each =
         |name, help, unit, value: fn(&GroupStatus, &MemberStatus) -> u64| -> fmt::Result {
             let mut family = page.describe(name, help, unit, MetricType::Gauge)?;
             for status in statuses.iter().filter(|status| leads(status)) {
                 let me = status.leadership.leader.as_ref().map(|leader| leader.node);
                 for member in status.members.iter().filter(|member| Some(member.node) != me) {
-                    let labels =
-                        [("shard", status.shard.to_string()), ("node", member.node.to_string())];
+                    let labels = labels(mode, status, Some(member));
                     family.encode_family(&labels)?.encode_gauge(&value(status, member))?;
                 }
             }
@@ -195,7 +214,7 @@ fn of_followers(page: &mut Page<'_>, statuses: &[GroupStatus]) -> fmt::Result {
     for status in statuses {
         for member in &status.members {
             let Some(SnapshotProgress { bytes, .. }) = member.snapshot else { continue };
-            let labels = [("shard", status.shard.to_string()), ("node", member.node.to_string())];
+            let labels = labels(mode, status, Some(member));
             family.encode_family(&labels)?.encode_gauge(&bytes)?;
         }
     }
