@@ -5,7 +5,7 @@ use std::time::Duration;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::status::{ClusterStatus, Condition};
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 
 use super::{connect, tables};
 use crate::arguments::Status as Arguments;
@@ -23,11 +23,12 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     loop {
-        let json = ask(&mut link, &[])?;
-        let state = parse::<Heading>(&json)?.state;
-        let text = match output.style() {
-            Style::Json => json,
-            _ => tables::show(&with_groups(&mut link, &json)?),
+        let (state, text) = if output.style() == Style::Json {
+            let json = ask(&mut link, &[])?;
+            (parse::<Heading>(&json)?.state, json)
+        } else {
+            let status = look(&mut link)?;
+            (status.summary.state, tables::show(&status))
         };
         if arguments.watch && output.style() == Style::Text {
             output.line(&format!("{CLEAR}{text}"))?;
@@ -63,25 +64,21 @@ fn ask(link: &mut Link, options: &[&str]) -> Result<String> {
     }
 }
 
+/// Returns the status with all Raft groups, which a replicated server lists only on request.
 pub fn look(link: &mut Link) -> Result<ClusterStatus> {
-    let json = ask(link, &[])?;
-    with_groups(link, &json)
+    let json = match ask(link, &["GROUPS"]) {
+        // Earlier releases refuse the option, and always list their groups.
+        Err(failure) if failure.is(Exit::Refused) => ask(link, &[])?,
+        answer => answer?,
+    };
+    parse(&json)
 }
 
-/// The fields that distinguish the two forms of the status, and decide the exit code.
+/// The part of the status that decides the exit code.
 #[derive(Deserialize)]
 struct Heading {
     #[serde(default)]
     state: Condition,
-    shards: Option<IgnoredAny>,
-}
-
-/// Returns the status in `json`, or asks again if it is that of a replicated server, which lists its groups only on request.
-fn with_groups(link: &mut Link, json: &str) -> Result<ClusterStatus> {
-    match parse::<Heading>(json)?.shards {
-        Some(_) => parse(json),
-        None => parse(&ask(link, &["GROUPS"])?),
-    }
 }
 
 fn parse<T: DeserializeOwned>(json: &str) -> Result<T> {
