@@ -22,8 +22,8 @@ pub enum ClusterCommand {
     Start(Start),
     /// Found a cluster, once, of nodes that wait with the same --join; --addr names any of them
     Init(Init),
-    /// Show the state of the cluster, its nodes and its shards; exit code 0 if all is well, 16 if
-    /// copies are missing, 17 if a shard does not serve
+    /// Show the state of the cluster and its nodes; exit code 0 if all is well, 16 if copies are
+    /// missing, 17 if some data is unavailable
     Status(Status),
     /// Make a waiting node (`serve --cluster`) join the cluster of --addr
     Add(Add),
@@ -33,7 +33,7 @@ pub enum ClusterCommand {
     Undrain(Chosen),
     /// Drain a node, then remove it from the cluster
     Remove(Remove),
-    /// Let shards that have lost their majority for good continue from a survivor; shows what may be
+    /// Continue from the surviving nodes after a majority was lost permanently; shows what may be
     /// lost, and changes nothing without --confirm
     Recover(Recover),
     /// Confirm that a stopped node has moved to another peer address, and is not a copy
@@ -44,10 +44,10 @@ pub enum ClusterCommand {
     Fork(Fork),
     /// Spread the leaders over the nodes again, and cancel transfers
     Rebalance,
-    /// Make a node the leader: of one shard, or of all shards of which it has a replica
+    /// Make a node the leader
     #[command(allow_missing_positional = true)]
     Transfer(Transfer),
-    /// Set the number of replicas of each shard
+    /// Set the number of copies of the data
     ReplicationFactor(Factor),
     /// Make a replicated server a sharded cluster, for good
     EnableSharding,
@@ -79,7 +79,7 @@ pub struct Init {
     /// Fixed number of shards [default: begins with one, and adds shards as nodes join]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
-    /// Number of replicas of each shard [default: 3]
+    /// Number of copies of the data [default: 3]
     #[arg(long, value_name = "N", value_parser = ["1", "3", "5"])]
     pub replication_factor: Option<String>,
     /// How long to wait for the other nodes to join; they keep trying after that
@@ -160,7 +160,8 @@ pub struct Fork {
 
 #[derive(Debug, Args)]
 pub struct Transfer {
-    /// The number of the shard, or `all`
+    /// Only in a sharded cluster: the number of a shard, or `all` for every shard of which the node
+    /// has a replica
     #[arg(default_value = "all")]
     pub shard: String,
     /// The node: its id, the beginning of its name, or its client address

@@ -44,10 +44,12 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
     }
     for listing in &listings {
         let mut lines = vec![format!("history      {}", listing.history)];
-        let fulls = listing.full_backups.iter();
-        lines.extend(
-            fulls.map(|it| format!("full backup  {}  shard {}  {}", it.time, it.shard, it.state)),
-        );
+        // Single and replicated servers store all their keys as shard 1.
+        let is_sharded = listing.full_backups.iter().any(|full| full.shard > 1);
+        for FullBackup { shard, time, state } in &listing.full_backups {
+            let shard = if is_sharded { format!("shard {shard}  ") } else { String::new() };
+            lines.push(format!("full backup  {time}  {shard}{state}"));
+        }
         lines.extend(
             listing.restorable.iter().map(|it| format!("restorable   {} to {}", it.from, it.to)),
         );
