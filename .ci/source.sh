@@ -29,6 +29,8 @@ lints() {
     need_component clippy clippy
     # In a directory of its own, as Cargo locks it.
     cargo clippy --workspace --all-targets --target-dir "$TARGET/lints" -- -D warnings
+    # The tests switch on the features of the simulation for the whole workspace, so the programs that users build need their own check.
+    cargo clippy --package aryavarth-server --package aryavarth-cli --target-dir "$TARGET/lints" -- -D warnings
 }
 
 library_documentation() {

@@ -26,7 +26,6 @@ use tonic::{Code, Status, Streaming};
 use crate::network::peers::{Client, Signer, describe};
 use crate::proto;
 use crate::runtime;
-#[cfg(feature = "simulation")]
 use crate::security::identity::Refusal;
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimRoute};
