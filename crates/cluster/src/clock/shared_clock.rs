@@ -293,9 +293,13 @@ impl SharedClock {
     ///
     /// A clock that is not set yet continues from what the wall clock showed when the process started.
     /// If the wall clock was corrected since then, for example by NTP, only these offsets show it.
+    ///
+    /// Nodes whose clock is set are left out. They report their wall clock relative to the shared
+    /// time, which this node does not know yet.
     fn wall_clock_offsets(&self) -> Vec<i64> {
         let own = self.deviation();
-        let deviations = deviations(self.others().values(), own);
+        let others = self.others();
+        let deviations = deviations(others.values().filter(|seen| !seen.reading.is_set), own);
         deviations.into_iter().map(|deviation| -deviation).collect()
     }
 
@@ -424,6 +428,22 @@ mod tests {
         clock.compare(&MEMBERS, Demand::Waiting);
         assert!(clock.is_set());
         assert_eq!(clock.reading().deviation, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_of_a_running_node_does_not_complete_a_majority_of_wall_clocks() {
+        // Two of five nodes have restarted. A third has the time, but has not responded yet.
+        let clock = overdue_clock();
+        let members = [1, 2, 3, 4, 5].map(NodeId);
+        clock.note_answer(members[1], clock.reading(), ago(0));
+        let running = ClockReading { time: clock.running() + 800, ..behind(&clock, 0) };
+        clock.note_heartbeat(members[2], running);
+        clock.compare(&members, Demand::Waiting);
+        assert!(!clock.is_set());
+
+        clock.note_answer(members[2], running, ago(0));
+        clock.compare(&members, Demand::Waiting);
+        assert_eq!(clock.reading().deviation, 800);
     }
 
     #[tokio::test(start_paused = true)]
