@@ -63,6 +63,7 @@ pub use network::join_request::{JoinRequest, send_join_request};
 pub use network::listener::PeerHandler;
 pub use network::pipe::Messages;
 pub use network::probe::ProbeListener;
+pub use network::traffic::Traffic;
 pub use node::{Node, NodeConfig};
 pub use raft::apply_gate::RecordsLock;
 pub use raft::backpressure::Backpressure;

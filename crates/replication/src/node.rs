@@ -23,6 +23,7 @@ use crate::network::listener::{Listener, PeerHandler, ServedReplicas};
 use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
 use crate::network::pipe::Messages;
 use crate::network::probe::probe;
+use crate::network::traffic::Traffic;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::Group;
 use crate::raft::idle::IdlePeriod;
@@ -193,6 +194,11 @@ impl Node {
 
     pub fn identity(&self) -> Identity {
         self.identity_headers.identity
+    }
+
+    /// Returns the replication traffic since the previous call.
+    pub fn take_traffic(&self) -> Traffic {
+        self.context.traffic.take()
     }
 
     pub fn address(&self) -> SocketAddr {

@@ -336,6 +336,11 @@ impl Member {
         self.base.identity.node
     }
 
+    /// Returns the replication traffic of this node since the previous call.
+    pub fn take_traffic(&self) -> aryavarth_replication::Traffic {
+        self.base.node.take_traffic()
+    }
+
     pub fn timing(&self) -> Timing {
         self.base.context.options.timing
     }

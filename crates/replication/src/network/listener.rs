@@ -131,8 +131,10 @@ impl Listener {
         let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
         replica.note_reports(&request);
+        let length = request.encoded_len();
+        replica.traffic.add_received(length as u64);
         // On this thread: a later request must not reach the group before this one.
-        let request = match request.encoded_len() {
+        let request = match length {
             ..=DECODED_INLINE => wire::to_request(request),
             _ => runtime::in_place(|| wire::to_request(request)),
         };

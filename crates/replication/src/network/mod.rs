@@ -9,6 +9,7 @@
 //! | `join_request.rs` | the request of a new node to join a cluster |
 //! | `probe.rs` | checks that a new node accepts connections |
 //! | `diagnosis.rs` | classifies the error of a failed call |
+//! | `traffic.rs` | counts the bytes of replication |
 //! | `wire.rs` | conversion between protobuf messages and the types of Raft |
 //! | `codec.rs` | a checksum behind each message |
 
@@ -20,4 +21,5 @@ pub(crate) mod listener;
 pub(crate) mod peers;
 pub(crate) mod pipe;
 pub(crate) mod probe;
+pub(crate) mod traffic;
 pub(crate) mod wire;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use aryavarth::Pledge;
 use aryavarth_raft::{Body, Renewal, Response, Ticket};
 use parking_lot::{Mutex, MutexGuard};
+use prost::Message as _;
 use tokio::sync::{Notify, watch};
 
 use crate::entry_log::{EntryLog, ShardId};
@@ -21,6 +22,7 @@ use crate::log::stored::read_stored;
 use crate::log::syncer::Syncer;
 use crate::network::listener::PeerHandler;
 use crate::network::peers::{Peer, Peers};
+use crate::network::traffic::TrafficCounter;
 use crate::network::wire;
 use crate::node::NodeConfig;
 use crate::proto;
@@ -54,6 +56,7 @@ pub(crate) struct NodeContext {
     pub syncer: Syncer,
     pub caches: EntryCaches,
     pub peers: Peers,
+    pub traffic: Arc<TrafficCounter>,
     pub timing: Timing,
     pub ticker: Ticker,
     pub idle: IdleGroups,
@@ -75,6 +78,7 @@ impl NodeContext {
             syncer,
             caches: EntryCaches::default(),
             peers,
+            traffic: Arc::default(),
             timing: config.timing,
             ticker: Ticker::default(),
             idle: IdleGroups::default(),
@@ -113,6 +117,7 @@ pub(crate) struct Replica {
     /// Notified after each step.
     changed: Notify,
     pub peers: Peers,
+    pub traffic: Arc<TrafficCounter>,
     ticker: Ticker,
     idle: IdleGroups,
     watchdog: Arc<Watchdog>,
@@ -151,6 +156,7 @@ impl Replica {
             is_behind: AtomicBool::new(false),
             changed: Notify::new(),
             peers: context.peers.clone(),
+            traffic: Arc::clone(&context.traffic),
             ticker: context.ticker.clone(),
             idle: context.idle.clone(),
             watchdog: Arc::clone(&context.watchdog),
@@ -255,6 +261,7 @@ impl Replica {
         let behind = matches!(request.body, Body::Heartbeat { .. })
             && state.delays.of(&state.raft, ticket.to, self.timing).is_some();
         drop(state);
+        self.traffic.add_sent(encoded.encoded_len() as u64);
         link.send(proto::Request { first_needed, behind, ..encoded }, Box::new(on_answer));
     }
 

@@ -63,7 +63,10 @@ impl Listener {
         };
         loop {
             match self.next_part(&mut parts).await {
-                Ok(Some(snapshot_part::Part::Piece(piece))) => inlet.put(piece).await?,
+                Ok(Some(snapshot_part::Part::Piece(piece))) => {
+                    replica.traffic.add_received(piece.data.len() as u64);
+                    inlet.put(piece).await?;
+                }
                 Ok(Some(snapshot_part::Part::End(end))) => {
                     return inlet.end(end.chunks, head).await.map(reply);
                 }

@@ -83,7 +83,10 @@ async fn send(
             (furthest, broken_since) = (outgoing.confirmed_bytes(), None);
             progress.set_bytes(furthest);
         }
-        match outgoing.round(&peer).await {
+        let confirmed_before = outgoing.confirmed_bytes();
+        let outcome = outgoing.round(&peer).await;
+        replica.traffic.add_sent(outgoing.confirmed_bytes().saturating_sub(confirmed_before));
+        match outcome {
             Ok(Some(answer)) => return answer,
             Ok(None) => {}
             Err(status) => {

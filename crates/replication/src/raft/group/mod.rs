@@ -214,6 +214,11 @@ impl Group {
         self.0.gate.lock_records()
     }
 
+    /// Returns whether this replica is receiving a snapshot from its leader.
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.0.gate.snapshots().is_none()
+    }
+
     /// The number of snapshots received since the group started; `None` while one is being
     /// received, and once the replica has stopped. After a snapshot the records may lack newer keys
     /// until the following entries are applied.

@@ -1,0 +1,35 @@
+//! Counts the bytes that replication moves between this node and its peers.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The bytes of Raft requests and snapshots, without answers and the framing of the transport.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    pub received: u64,
+    pub sent: u64,
+}
+
+/// Accumulates the [`Traffic`] of all groups of a node until it is taken.
+#[derive(Debug, Default)]
+pub(crate) struct TrafficCounter {
+    received: AtomicU64,
+    sent: AtomicU64,
+}
+
+impl TrafficCounter {
+    pub fn add_received(&self, bytes: u64) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add_sent(&self, bytes: u64) {
+        self.sent.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the traffic since the previous call.
+    pub fn take(&self) -> Traffic {
+        Traffic {
+            received: self.received.swap(0, Ordering::Relaxed),
+            sent: self.sent.swap(0, Ordering::Relaxed),
+        }
+    }
+}
