@@ -3,7 +3,7 @@
 //! Similar denials within a minute share one entry with a count. Only the ten newest entries are
 //! compared for that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use aryavarth::UnixMillis;
 
@@ -16,7 +16,7 @@ const LONGEST_NAME: usize = 1024;
 const LONGEST_CLIENT_INFO: usize = 4096;
 const GROUPING_MILLIS: u64 = 60_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The command is not allowed.
     Command,
@@ -116,14 +116,17 @@ pub struct AclLog {
     entries: VecDeque<LogEntry>,
     capacity: usize,
     next_id: u64,
+    /// The number of denials for each [`Reason`], including those whose entries are gone.
+    totals: BTreeMap<Reason, u64>,
 }
 
 impl AclLog {
     pub fn new(capacity: usize) -> AclLog {
-        AclLog { entries: VecDeque::new(), capacity, next_id: 0 }
+        AclLog { entries: VecDeque::new(), capacity, next_id: 0, totals: BTreeMap::new() }
     }
 
     pub fn record(&mut self, event: &LogEvent<'_>, now: UnixMillis) {
+        *self.totals.entry(event.reason).or_default() += 1;
         let event = &LogEvent {
             object: beginning(event.object),
             username: beginning(event.username),
@@ -169,6 +172,15 @@ impl AclLog {
     /// Removes all entries. The numbering continues.
     pub fn reset(&mut self) {
         self.entries.clear();
+    }
+
+    /// Returns the number of denials for `reason` since the last [`reset_totals`](AclLog::reset_totals).
+    pub fn total(&self, reason: Reason) -> u64 {
+        self.totals.get(&reason).copied().unwrap_or(0)
+    }
+
+    pub fn reset_totals(&mut self) {
+        self.totals.clear();
     }
 
     pub fn set_capacity(&mut self, capacity: usize) {

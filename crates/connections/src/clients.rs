@@ -6,6 +6,7 @@
 //! | `line` | a client as `CLIENT LIST` shows it |
 //! | `eviction` | which clients to evict |
 //! | `message` | messages without a request, on their way to clients |
+//! | `recent_buffers` | the largest buffers of the last seconds |
 //! | `subscriptions` | what a client receives without a request |
 
 pub mod blocked;
@@ -13,6 +14,7 @@ mod eviction;
 mod line;
 pub mod message;
 pub mod pause;
+mod recent_buffers;
 pub mod subscriptions;
 
 use std::collections::BTreeMap;
@@ -33,6 +35,8 @@ pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
 pub use message::{Delivery, Publication};
 use parking_lot::{Mutex, RwLock};
+pub use recent_buffers::BufferSizes;
+use recent_buffers::RecentBuffers;
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
 use tokio::sync::Notify;
 
@@ -160,6 +164,10 @@ pub struct Client {
     pub(crate) database: AtomicU16,
     /// Set while one of its commands waits until a key is written.
     pub(crate) blocked: BlockedFlag,
+    /// Set while `WAIT` or `WAITAOF` waits for replicas.
+    awaits_replicas: AtomicBool,
+    /// Whether its latest wait for keys or replicas has a timeout.
+    pub(crate) wait_has_timeout: AtomicBool,
     /// `CLIENT NO-EVICT`.
     pub(crate) no_evict: AtomicBool,
     /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
@@ -286,6 +294,14 @@ impl Client {
         self.output.store(bytes, Ordering::Relaxed);
     }
 
+    /// Returns the sizes that its worker has published last.
+    pub fn buffers(&self) -> BufferSizes {
+        BufferSizes {
+            input: self.input.load(Ordering::Relaxed),
+            output: self.output.load(Ordering::Relaxed),
+        }
+    }
+
     /// Publishes the memory of its buffers, by which clients are chosen for eviction.
     #[inline]
     pub fn report_memory(&self, bytes: usize) {
@@ -314,6 +330,31 @@ impl Client {
     /// Ends that wait. Returns false if it has ended already; otherwise the caller has to answer.
     pub fn unblock(&self) -> bool {
         self.blocked.end()
+    }
+
+    /// Records that the client waits for replicas until [`end_replica_wait`](Client::end_replica_wait).
+    pub fn begin_replica_wait(&self, timeout: Option<Duration>) {
+        self.wait_has_timeout.store(timeout.is_some(), Ordering::Relaxed);
+        self.awaits_replicas.store(true, Ordering::Relaxed);
+    }
+
+    pub fn end_replica_wait(&self) {
+        self.awaits_replicas.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether the client waits for keys or for replicas.
+    pub fn is_waiting(&self) -> bool {
+        self.is_blocked() || self.awaits_replicas.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the client [is waiting](Client::is_waiting), and has set a timeout for that.
+    pub fn is_waiting_with_timeout(&self) -> bool {
+        self.is_waiting() && self.wait_has_timeout.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the client has sent `WATCH` for at least one key.
+    pub fn is_watching(&self) -> bool {
+        self.watched.load(Ordering::Relaxed) > 0
     }
 
     pub fn is_monitor(&self) -> bool {
@@ -410,6 +451,7 @@ pub struct Clients {
     totals: [AtomicU64; ConnectionEvent::COUNT],
     /// Bytes of clients that have left. Changed while `by_id` is locked.
     gone: Gone,
+    recent_buffers: Mutex<RecentBuffers>,
 }
 
 #[derive(Debug, Default)]
@@ -462,6 +504,8 @@ impl Clients {
             protocol: AtomicU64::new(2),
             database: AtomicU16::new(Database::FIRST.0),
             blocked: BlockedFlag::default(),
+            awaits_replicas: AtomicBool::new(false),
+            wait_has_timeout: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             left: Notify::new(),
             flags: Arc::default(),
@@ -512,14 +556,15 @@ impl Clients {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// The most bytes of requests that a client has waiting.
-    pub fn largest_input(&self) -> usize {
-        self.by_id.read().values().map(|it| it.input.load(Ordering::Relaxed)).max().unwrap_or(0)
+    /// Records the largest buffers that a worker has found among its clients.
+    pub fn record_buffers(&self, now: Duration, largest: BufferSizes) {
+        self.recent_buffers.lock().record(now, largest);
     }
 
-    /// The most bytes of replies that a client has waiting.
-    pub fn largest_output(&self) -> usize {
-        self.by_id.read().values().map(|it| it.output.load(Ordering::Relaxed)).max().unwrap_or(0)
+    /// Returns the largest buffers that any client has now, or had in the last seconds.
+    pub fn largest_recent_buffers(&self) -> BufferSizes {
+        let recent = self.recent_buffers.lock().largest(clock::monotonic());
+        self.by_id.read().values().map(|client| client.buffers()).fold(recent, BufferSizes::max)
     }
 
     #[inline]

@@ -1,6 +1,7 @@
 //! Statistics of commands: recorded by each worker alone, added up on demand.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -70,7 +71,6 @@ pub struct WorkerStats {
     lookups: Lookups,
     received: AtomicU64,
     sent: AtomicU64,
-    denied_logins: AtomicU64,
     disk_waits: AtomicU64,
     keys: Mutex<KeyCounters>,
 }
@@ -98,12 +98,14 @@ pub struct Counts {
     pub hits: u64,
     /// Keys that reads did not find.
     pub misses: u64,
-    /// Bytes that came from clients.
+    /// Bytes that came from clients, and `replication_received`.
     pub received: u64,
-    /// Bytes that were sent to clients.
+    /// Bytes that were sent to clients, and `replication_sent`.
     pub sent: u64,
-    /// Logins that were refused.
-    pub denied_logins: u64,
+    /// Bytes that came from a source or from the leaders of shards.
+    pub replication_received: u64,
+    /// Bytes that were sent to replicas or to the followers of shards.
+    pub replication_sent: u64,
     /// Requests that waited for records from the disk.
     pub disk_waits: u64,
 }
@@ -146,7 +148,6 @@ impl WorkerStats {
             lookups: Lookups::default(),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
-            denied_logins: AtomicU64::new(0),
             disk_waits: AtomicU64::new(0),
             keys: Mutex::default(),
         }
@@ -201,15 +202,9 @@ impl WorkerStats {
         add_unshared(&self.sent, bytes);
     }
 
-    pub fn denied_login(&self) {
-        add_unshared(&self.denied_logins, 1);
-    }
-
-    fn counters(&self) -> [&AtomicU64; 8] {
-        let WorkerStats {
-            unknown, ran, lookups, received, sent, denied_logins, disk_waits, ..
-        } = self;
-        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins, disk_waits]
+    fn counters(&self) -> [&AtomicU64; 7] {
+        let WorkerStats { unknown, ran, lookups, received, sent, disk_waits, .. } = self;
+        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, disk_waits]
     }
 
     #[inline]
@@ -242,9 +237,43 @@ impl WorkerStats {
     }
 }
 
+/// The counters of replication, which any thread may update.
+#[derive(Debug, Default)]
+pub struct ReplicationStats {
+    received: AtomicU64,
+    sent: AtomicU64,
+    failed_commands: AtomicU64,
+}
+
+impl ReplicationStats {
+    pub fn add_received(&self, bytes: u64) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add_sent(&self, bytes: u64) {
+        self.sent.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a command from a source or a file was answered with an error.
+    pub fn add_failed_command(&self) {
+        self.failed_commands.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn failed_commands(&self) -> u64 {
+        self.failed_commands.load(Ordering::Relaxed)
+    }
+
+    fn reset(&self) {
+        for counter in [&self.received, &self.sent, &self.failed_commands] {
+            counter.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Stats {
     workers: Vec<WorkerStats>,
+    replication: Arc<ReplicationStats>,
     sampler: Mutex<Sampler>,
     /// Number of expired keys at the last reset.
     expired_before: AtomicU64,
@@ -268,7 +297,12 @@ impl Stats {
     /// `commands` is how many commands there are.
     pub fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|_| WorkerStats::new(commands)).collect();
-        Stats { workers, sampler: Mutex::default(), expired_before: AtomicU64::new(0) }
+        Stats {
+            workers,
+            replication: Arc::default(),
+            sampler: Mutex::default(),
+            expired_before: AtomicU64::new(0),
+        }
     }
 
     /// The number under which scripts that run on threads of their own record their commands.
@@ -279,6 +313,10 @@ impl Stats {
     #[inline]
     pub fn worker(&self, number: usize) -> &WorkerStats {
         &self.workers[number]
+    }
+
+    pub fn replication(&self) -> &Arc<ReplicationStats> {
+        &self.replication
     }
 
     pub fn totals(&self, id: CommandId) -> CommandTotals {
@@ -317,16 +355,19 @@ impl Stats {
     }
 
     pub fn counts(&self) -> Counts {
-        let sum = |of: fn(&WorkerStats) -> &AtomicU64| {
+        let sum = |of: fn(&WorkerStats) -> &AtomicU64| -> u64 {
             self.workers.iter().map(|worker| of(worker).load(Ordering::Relaxed)).sum()
         };
+        let replication_received = self.replication.received.load(Ordering::Relaxed);
+        let replication_sent = self.replication.sent.load(Ordering::Relaxed);
         Counts {
             commands: sum(|worker| &worker.ran),
             hits: sum(|worker| &worker.lookups.hits),
             misses: sum(|worker| &worker.lookups.misses),
-            received: sum(|worker| &worker.received),
-            sent: sum(|worker| &worker.sent),
-            denied_logins: sum(|worker| &worker.denied_logins),
+            received: sum(|worker| &worker.received) + replication_received,
+            sent: sum(|worker| &worker.sent) + replication_sent,
+            replication_received,
+            replication_sent,
             disk_waits: sum(|worker| &worker.disk_waits),
         }
     }
@@ -375,6 +416,7 @@ impl Stats {
             worker.counters().iter().for_each(|number| number.store(0, Ordering::Relaxed));
             worker.errors.lock().clear();
         }
+        self.replication.reset();
         *self.sampler.lock() = Sampler::default();
     }
 }

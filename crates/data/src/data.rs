@@ -23,6 +23,7 @@ use crate::databases::Databases;
 use crate::error::CommandError;
 use crate::eviction::Eviction;
 use crate::eviction::limit::DataLimit;
+use crate::eviction::size::DataSize;
 use crate::host::Host;
 use crate::memory::{Charge, ClientMemory, Metered};
 use crate::shutdown::Shutdown;
@@ -82,8 +83,9 @@ impl Data {
         let Parts { config, store, databases, write_queues, cluster, memory, changes } = parts;
         let (settings, eviction) = (config.current(), Eviction::default());
         eviction.follow(settings.maxmemory, settings.maxmemory_policy, &store);
+        let size = DataSize::new(&databases);
         Data {
-            limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store),
+            limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store, size),
             is_sharded: cluster.is_some() && settings.mode() != Mode::Replicated,
             config,
             store,

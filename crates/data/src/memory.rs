@@ -23,6 +23,8 @@ const DEFAULT_PART: u64 = 4;
 #[derive(Debug)]
 pub struct ClientMemory {
     total: AtomicUsize,
+    /// The highest total since [`take_peak`](ClientMemory::take_peak).
+    peak: AtomicUsize,
     /// The limit if none is set.
     default_limit: usize,
     usable: u64,
@@ -32,7 +34,12 @@ impl ClientMemory {
     /// `usable` is the memory that the process can use, in bytes.
     pub fn new(usable: u64) -> ClientMemory {
         let default_limit = usize::try_from(usable / DEFAULT_PART).unwrap_or(usize::MAX);
-        ClientMemory { total: AtomicUsize::new(0), default_limit, usable }
+        ClientMemory {
+            total: AtomicUsize::new(0),
+            peak: AtomicUsize::new(0),
+            default_limit,
+            usable,
+        }
     }
 
     /// The memory that the process can use, in bytes.
@@ -78,7 +85,10 @@ impl ClientMemory {
     /// Updates the total for a client whose memory has changed.
     pub fn change(&self, before: usize, now: usize) {
         if now >= before {
-            self.total.fetch_add(now - before, Ordering::Relaxed);
+            let total = self.total.fetch_add(now - before, Ordering::Relaxed) + (now - before);
+            if total > self.peak.load(Ordering::Relaxed) {
+                self.peak.fetch_max(total, Ordering::Relaxed);
+            }
         } else {
             self.total.fetch_sub(before - now, Ordering::Relaxed);
         }
@@ -87,6 +97,11 @@ impl ClientMemory {
     /// In bytes.
     pub fn total(&self) -> usize {
         self.total.load(Ordering::Relaxed)
+    }
+
+    /// Returns the highest total since the previous call, in bytes.
+    pub fn take_peak(&self) -> usize {
+        self.peak.swap(0, Ordering::Relaxed).max(self.total())
     }
 }
 

@@ -148,11 +148,6 @@ pub fn resident_memory() -> u64 {
     memory_pages().unwrap_or_default().1 * rustix::param::page_size() as u64
 }
 
-/// Maximum resident memory so far, in bytes.
-pub fn peak_memory() -> u64 {
-    kibibytes("/proc/self/status", "VmHWM:")
-}
-
 /// Resident bytes of mapped files, mostly of the log. The operating system frees them when it needs
 /// memory.
 pub fn mapped_files() -> u64 {
@@ -243,7 +238,6 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn mapped_files_are_a_part_of_what_is_in_memory() {
-        assert!(peak_memory() >= resident_memory() / 2);
         let mapped = mapped_files();
         assert!(mapped > 0 && mapped < resident_memory());
     }

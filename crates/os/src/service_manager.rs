@@ -34,6 +34,11 @@ static QUEUE: LazyLock<Option<SyncSender<Notification>>> = LazyLock::new(|| {
     Some(sender)
 });
 
+/// Returns whether a service manager has asked this process for notifications.
+pub fn is_supervised() -> bool {
+    QUEUE.is_some()
+}
+
 fn send_all(notifications: Receiver<Notification>) {
     for notification in notifications {
         let unsets_variable = false;

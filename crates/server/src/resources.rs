@@ -39,8 +39,11 @@ pub(crate) fn fit(options: Options, config: &Config) -> Options {
 }
 
 /// Measures once, and starts the thread, which ends with the server. A worker must not do this: the
-/// cache may have to evict many records.
-pub(crate) fn start(data: Arc<Data>) -> std::io::Result<JoinHandle<()>> {
+/// cache may have to evict many records. The thread also calls `sample` with each measurement.
+pub(crate) fn start(
+    data: Arc<Data>,
+    sample: impl Fn() + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
     let mut watch = Watch::default();
     watch.measure(&data);
     std::thread::Builder::new().name("aryavarth-memory".to_owned()).spawn(move || {
@@ -51,6 +54,7 @@ pub(crate) fn start(data: Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 continue;
             }
             measured = clock::monotonic();
+            sample();
             watch.measure(&data);
         }
     })

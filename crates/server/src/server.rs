@@ -51,6 +51,7 @@ use crate::cluster_wide::SharedState;
 use crate::consumers::Consumers;
 use crate::jobs::Jobs;
 use crate::loading::Loading;
+use crate::memory_report::PeakMemory;
 use crate::proxy::relay::Relay;
 use crate::proxy::replicated::{Followed, Replicated};
 use crate::proxy::watch::ParkedWatches;
@@ -88,6 +89,7 @@ pub struct Server {
     pub(crate) shared: SharedState,
     pub clients: Clients,
     pub stats: Stats,
+    pub(crate) peak_memory: PeakMemory,
     pub diagnostics: Diagnostics,
     /// Sends clients messages without a request.
     pub notifier: Arc<Notifier>,
@@ -304,10 +306,21 @@ impl Server {
 
     /// Resets the counters: `CONFIG RESETSTAT`.
     pub fn reset_stats(&self) {
+        self.collect_peer_traffic();
         self.stats.reset(self.data.store_stats().expired_keys);
         self.clients.reset_totals();
-        self.data.reset_evicted_keys();
+        self.acl.log().reset_totals();
+        self.data.reset_eviction_stats();
         self.primary.syncs.reset();
+    }
+
+    /// Adds the bytes that Raft has sent and received since the previous call to the statistics.
+    pub(crate) fn collect_peer_traffic(&self) {
+        if let Some(member) = self.cluster.as_deref().and_then(Clustered::member) {
+            let traffic = member.take_traffic();
+            self.stats.replication().add_received(traffic.received);
+            self.stats.replication().add_sent(traffic.sent);
+        }
     }
 
     /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this client that its node follows one.
@@ -327,6 +340,7 @@ impl Server {
     #[cold]
     pub(crate) fn note_error(&self, sender: Sender, error: &CommandError) {
         if sender == Sender::Server {
+            self.stats.replication().add_failed_command();
             self.replica.ledger.note_error(&self.config, &error.to_string());
         }
     }

@@ -45,7 +45,7 @@ use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
-use crate::{backup, consumers, replacement, resources};
+use crate::{backup, consumers, memory_report, replacement, resources};
 
 /// The outcome of a load. An error comes with the files for which a store was created.
 type Loaded = std::result::Result<(), (LoadError, Option<Found>)>;
@@ -387,7 +387,9 @@ fn launch(
     if let Some(inheritance) = inheritance {
         inheritance.complete(&server).map_err(Error::io("start a thread"))?;
     }
-    let measuring = resources::start(Arc::clone(&server.data));
+    let sampled = Arc::clone(&server);
+    let measuring =
+        resources::start(Arc::clone(&server.data), move || memory_report::sample(&sampled));
     let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);

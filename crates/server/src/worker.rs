@@ -47,7 +47,7 @@ mod wake_tests;
 #[cfg(test)]
 mod write_path_tests;
 
-use aryavarth_connections::clients::ConnectionEvent;
+use aryavarth_connections::clients::{ConnectionEvent, Origin};
 use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
 use aryavarth_connections::net::listener::Listener;
 use aryavarth_connections::net::{ColdReads, Workers};
@@ -261,6 +261,7 @@ impl Worker {
             self.check_key_waits();
             self.check_awaited_queues();
             if self.number == 0 {
+                self.server.collect_peer_traffic();
                 self.server.stats.sample(now);
                 self.server.check_keys();
                 self.server.check_cursors();
@@ -419,7 +420,10 @@ impl Worker {
         let client = connection.client();
         if received > 0 {
             client.note_received(received, now);
-            self.server.stats.worker(self.number).received(received as u64);
+            // The commands of a file or a source arrive through a local connection, not the network.
+            if !matches!(client.origin(), Origin::Server(_)) {
+                self.server.stats.worker(self.number).received(received as u64);
+            }
         }
         client.report_input(connection.input.len());
     }

@@ -148,6 +148,8 @@ pub struct Waiters {
     arrivals: u64,
     /// Has no empty tables. The keys are in order, as simulations must be deterministic.
     by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, Line>>,
+    /// The number of lines in which a consumer group waits.
+    group_keys: usize,
     /// Keys whose lines were not served since, in the order of the writes.
     written: VecDeque<WrittenKey>,
     /// Keys in whose lines a command was skipped because of a write lock.
@@ -169,6 +171,7 @@ impl Waiters {
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         for key in &waiter.keys {
             let line = by_key.entry(key.clone()).or_default();
+            self.group_keys += usize::from(waiter.awaited.is_of_group() && !line.awaits_group());
             let alike = line.waiters.entry(waiter.awaited.clone()).or_default();
             // A key may be named twice.
             alike.insert(waiter.arrival, Arc::clone(waiter));
@@ -178,6 +181,7 @@ impl Waiters {
     /// Removes a command from all its lines. Has no effect if it is in none.
     pub fn remove(&mut self, waiter: &Waiter) {
         let deadlines = &mut self.deadlines;
+        let group_keys = &mut self.group_keys;
         self.by_keyspace.retain(|keyspace, by_key| {
             for key in &waiter.keys {
                 let Some(line) = by_key.get_mut(key) else { continue };
@@ -185,6 +189,8 @@ impl Waiters {
                     alike.remove(&waiter.arrival);
                     if alike.is_empty() {
                         line.waiters.remove(&waiter.awaited);
+                        *group_keys -=
+                            usize::from(waiter.awaited.is_of_group() && !line.awaits_group());
                     }
                 }
                 if let Some(deadline) = line.expires_at
@@ -204,6 +210,12 @@ impl Waiters {
     /// Number of keys that commands wait for.
     pub fn key_count(&self) -> usize {
         self.by_keyspace.values().map(BTreeMap::len).sum()
+    }
+
+    /// Returns the number of keys whose removal would end the wait of a command. These are the
+    /// streams on which a consumer group waits.
+    pub fn group_key_count(&self) -> usize {
+        self.group_keys
     }
 
     #[inline]

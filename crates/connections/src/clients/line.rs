@@ -62,7 +62,7 @@ fn flags(client: &Client) -> String {
         ('S', client.is_replica()),
         ('P', client.is_subscriber()),
         ('x', client.queued.load(Ordering::Relaxed) >= 0),
-        ('b', client.blocked.is_on()),
+        ('b', client.is_waiting()),
         ('t', client.redirection.load(Ordering::Relaxed) >= 0),
         ('R', is(&client.has_broken_redirection)),
         ('B', is(&client.tracks_prefixes)),

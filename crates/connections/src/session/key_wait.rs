@@ -1,6 +1,7 @@
 //! The wait of a session for keys, as after `BLPOP`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use aryavarth_acl::Login;
 use aryavarth_data::Sender;
@@ -69,6 +70,7 @@ impl Session {
         waiter: Arc<Waiter>,
         needed: NeededLeadership,
     ) {
+        self.client.wait_has_timeout.store(waiter.until.is_some(), Ordering::Relaxed);
         self.client.blocked.begin();
         let memory = waiter.memory();
         self.key_wait = Some(KeyWait { queue_id, waiter, needed, memory });

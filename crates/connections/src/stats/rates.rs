@@ -17,10 +17,14 @@ const LOOKS: usize = 17;
 pub struct Rates {
     /// Commands.
     pub commands: f64,
-    /// Bytes that came from clients.
+    /// All received bytes.
     pub received: f64,
-    /// Bytes that were sent to clients.
+    /// All sent bytes.
     pub sent: f64,
+    /// Bytes that were received for replication.
+    pub replication_received: f64,
+    /// Bytes that were sent for replication.
+    pub replication_sent: f64,
 }
 
 /// The last recorded totals.
@@ -53,6 +57,8 @@ impl Sampler {
             commands: rate(first.commands, last.commands),
             received: rate(first.received, last.received),
             sent: rate(first.sent, last.sent),
+            replication_received: rate(first.replication_received, last.replication_received),
+            replication_sent: rate(first.replication_sent, last.replication_sent),
         }
     }
 }

@@ -31,6 +31,11 @@ impl Backlog {
         self.end - self.start
     }
 
+    /// Returns the bytes of memory that its pieces occupy.
+    pub fn memory(&self) -> u64 {
+        (self.pieces.len() * PIECE) as u64
+    }
+
     /// Whether all bytes after `offset` are kept.
     pub fn has(&self, offset: u64) -> bool {
         (self.start..=self.end).contains(&offset)

@@ -74,7 +74,12 @@ impl Data {
 
     /// The size that is compared with the limit. `None` without a limit: nothing is counted then.
     pub fn counted_bytes(&self) -> Option<u64> {
-        self.limit.used(self)
+        self.limit.used()
+    }
+
+    /// Returns the highest value that [`counted_bytes`](Data::counted_bytes) has had.
+    pub fn peak_counted_bytes(&self) -> u64 {
+        self.limit.size.peak()
     }
 
     /// Whether that size is still too low, because the first count has not ended.
@@ -115,7 +120,8 @@ impl Data {
         self.eviction.evicted.load(Ordering::Relaxed)
     }
 
-    pub fn reset_evicted_keys(&self) {
+    pub fn reset_eviction_stats(&self) {
+        self.limit.reset_exceeded_time();
         self.eviction.evicted.store(0, Ordering::Relaxed);
     }
 }

@@ -86,9 +86,9 @@ pub struct Search {
 }
 
 impl DataLimit {
-    pub fn new(limit: Bytes, policy: EvictionPolicy, store: &KvStore) -> DataLimit {
+    pub fn new(limit: Bytes, policy: EvictionPolicy, store: &KvStore, size: DataSize) -> DataLimit {
         let data_limit = DataLimit {
-            size: Arc::default(),
+            size: Arc::new(size),
             limit: Mutex::new(Limit {
                 bytes: 0,
                 policy,
@@ -119,9 +119,9 @@ impl DataLimit {
     }
 
     /// The size that is compared with the limit. `None` without a limit: nothing is counted then.
-    pub fn used(&self, data: &Data) -> Option<u64> {
+    pub fn used(&self) -> Option<u64> {
         let is_counted = self.limit.lock().bytes > 0;
-        is_counted.then(|| self.size.total(&data.databases))
+        is_counted.then(|| self.size.total())
     }
 
     #[inline]
@@ -180,6 +180,11 @@ impl DataLimit {
         (Duration::from_micros(current), Duration::from_micros(total))
     }
 
+    /// Forgets the periods above the limit that have ended.
+    pub fn reset_exceeded_time(&self) {
+        self.exceeded_before.store(0, Ordering::Relaxed);
+    }
+
     /// Applies other settings.
     pub fn apply(&self, data: &Data, limit: Bytes, policy: EvictionPolicy) {
         self.set(limit, policy, &data.store);
@@ -232,7 +237,7 @@ impl DataLimit {
         let evicts = is_in_force && limit.policy != EvictionPolicy::NoEviction;
         let volume = limit.room.logged.filter(|_| evicts);
         let size = Amount {
-            counted: if is_in_force { self.size.total(&data.databases) } else { 0 },
+            counted: if is_in_force { self.size.total() } else { 0 },
             records: if is_suspended { 0 } else { data.indexed_records() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };

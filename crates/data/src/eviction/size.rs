@@ -21,12 +21,17 @@ use parking_lot::Mutex;
 use crate::databases::Databases;
 
 /// The sizes of keyspaces and of large collections.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DataSize(Mutex<Sums>);
 
 #[derive(Debug, Default)]
 struct Sums {
+    /// The size of the keyspace of each database. Other keyspaces do not count.
     keyspaces: BTreeMap<KeyspaceNumber, u64>,
+    /// The sum of `keyspaces`.
+    total: u64,
+    /// The highest `total` after any batch.
+    peak: u64,
     /// Not a hash table, whose growth would stop the writers.
     collections: BTreeMap<u128, Collection>,
     /// The collections that have elements, but no root.
@@ -51,11 +56,19 @@ pub struct Collection {
 }
 
 impl DataSize {
+    pub fn new(databases: &Databases) -> DataSize {
+        let keyspaces = databases.all().map(|it| (databases.keyspace(it).number(), 0)).collect();
+        DataSize(Mutex::new(Sums { keyspaces, ..Sums::default() }))
+    }
+
     /// The size of all databases. Too low while the store [counts](aryavarth::KvStore::is_counting).
-    pub fn total(&self, databases: &Databases) -> u64 {
-        let sums = self.0.lock();
-        let used = sums.keyspaces.iter().filter(|(it, _)| databases.of_keyspace(**it).is_some());
-        used.map(|(_, bytes)| bytes).sum()
+    pub fn total(&self) -> u64 {
+        self.0.lock().total
+    }
+
+    /// Returns the highest [`total`](DataSize::total) since the start of the server.
+    pub fn peak(&self) -> u64 {
+        self.0.lock().peak
     }
 
     pub fn collection(&self, id: CollectionId) -> Option<Collection> {
@@ -94,8 +107,10 @@ impl Sums {
     }
 
     fn add(&mut self, keyspace: KeyspaceNumber, bytes: i64) {
-        let sum = self.keyspaces.entry(keyspace).or_default();
+        let Some(sum) = self.keyspaces.get_mut(&keyspace) else { return };
+        self.total -= *sum;
         *sum = sum.saturating_add_signed(bytes);
+        self.total += *sum;
     }
 
     /// Changes a collection, and the sum of the keyspace with its root.
@@ -147,6 +162,7 @@ impl Meter for DataSize {
         let mut sums = self.0.lock();
         removed.iter().for_each(|weight| sums.count(weight, -1));
         added.iter().for_each(|weight| sums.count(weight, 1));
+        sums.peak = sums.peak.max(sums.total);
     }
 
     fn clear(&self, keyspace: KeyspaceNumber) {
@@ -159,10 +175,13 @@ impl Meter for DataSize {
                 false => collection.roots = 0,
             });
         }
-        sums.keyspaces.remove(&keyspace);
+        let cleared_bytes = sums.keyspaces.get_mut(&keyspace).map_or(0, std::mem::take);
+        sums.total -= cleared_bytes;
     }
 
     fn reset(&self) {
-        *self.0.lock() = Sums::default();
+        let mut sums = self.0.lock();
+        let keyspaces = sums.keyspaces.keys().map(|keyspace| (*keyspace, 0)).collect();
+        *sums = Sums { keyspaces, peak: sums.peak, ..Sums::default() };
     }
 }

@@ -16,7 +16,8 @@ use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 use aryavarth_resp::Reply;
 
 pub use self::count::{
-    KeyCounts, key_counts, record_counts, samples_deadlines, show_count, show_key_counts,
+    Accuracy, KeyCounts, has_unverified_writes, key_count, key_counts, samples_deadlines,
+    show_count, show_key_counts,
 };
 pub use self::random::show_random;
 pub use self::remove::{remove_all, remove_in_transaction, remove_led};

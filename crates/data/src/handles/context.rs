@@ -374,6 +374,13 @@ impl<'c, 's> Context<'c, 's> {
         self.queue_ids().map(|queue_id| self.access.queue(queue_id).waiters().key_count()).sum()
     }
 
+    /// Returns the number of streams on which a consumer group waits.
+    pub fn keys_awaited_by_groups(&mut self) -> usize {
+        self.queue_ids()
+            .map(|queue_id| self.access.queue(queue_id).waiters().group_key_count())
+            .sum()
+    }
+
     /// Why a command that adds data would fail, if so.
     pub fn refusal(&mut self) -> Option<BatchError> {
         self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).refusal())

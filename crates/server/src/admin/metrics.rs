@@ -26,6 +26,7 @@ use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::stats::{CommandTotals, Stats};
 use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_data::Data;
+use aryavarth_data::handles::all_keys::{self, Accuracy};
 use aryavarth_os::{logging, process};
 use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_settings::LiveConfig;
@@ -426,7 +427,7 @@ fn of_store(
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
     for database in data.databases().all() {
-        let keys = data.databases().keyspace(database).estimated_len();
+        let keys = all_keys::key_count(data, database, Accuracy::Estimated);
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;

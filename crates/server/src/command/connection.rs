@@ -145,7 +145,6 @@ fn log_in(
             Ok(())
         }
         Err(wrong) => {
-            cx.turn.stats.denied_login();
             tracing::debug!(client = cx.session.client().id().0, %address, "login failed");
             let context = match cx.mode {
                 Mode::Single => LogContext::TopLevel,

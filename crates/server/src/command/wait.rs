@@ -67,7 +67,7 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     let awaited = EarlierWrites::of(cx, replicas, longest);
     let protocol = cx.session.protocol();
-    answer_later(cx, cluster, async move {
+    answer_later(cx, cluster, longest, async move {
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
         Reply::new(&mut bytes, protocol).integer(reached);
         bytes
@@ -92,6 +92,7 @@ fn wait_for_replicas(
     }
     upkeep::start(cx.server()).map_err(CommandError::because)?;
     cx.after = After::Task;
+    cx.session.client().begin_replica_wait(longest);
     feed.add_wait(Wait {
         client: Arc::clone(cx.session.client()),
         written: cx.data().propose_gathered(),
@@ -160,7 +161,7 @@ fn wait_for_disks(
     }
     let awaited = EarlierWrites::of(cx, replicas, longest);
     let protocol = cx.session.protocol();
-    answer_later(cx, cluster, async move {
+    answer_later(cx, cluster, longest, async move {
         let synced = awaited.sync().await;
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
@@ -173,9 +174,11 @@ fn wait_for_disks(
 fn answer_later(
     cx: &mut ServerContext<'_, '_>,
     cluster: &Clustered,
+    timeout: Option<Duration>,
     reply: impl Future<Output = Vec<u8>> + Send + 'static,
 ) {
     cx.after = After::Task;
+    cx.session.client().begin_replica_wait(timeout);
     let (worker, jobs) = (cx.turn.worker(), &cx.server().jobs);
     jobs.reply_from_task(&cluster.runtime, worker, cx.session, reply);
 }

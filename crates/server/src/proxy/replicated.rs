@@ -58,6 +58,8 @@ pub(crate) struct Leadership {
 
 /// The leader, as a follower reports it in `ROLE` and `INFO`.
 pub(crate) struct Followed {
+    /// Whether this node is replacing its data with a snapshot from the leader.
+    pub is_receiving_snapshot: bool,
     /// Its address for clients; `None` if no leader is known.
     pub leader: Option<Address>,
     /// Number of log entries that this node has applied.
@@ -104,8 +106,10 @@ impl Replicated {
     fn following(&self, leader: Option<NodeId>) -> Followed {
         let Leadership { shards, views, .. } = &*self.leadership;
         let view = views.newest();
-        let applied = shards.of(SHARD).group().and_then(|group| group.applied());
+        let group = shards.of(SHARD).group();
+        let applied = group.as_ref().and_then(|group| group.applied());
         Followed {
+            is_receiving_snapshot: group.is_some_and(|group| group.is_receiving_snapshot()),
             leader: leader.and_then(|node| view.client_address(node).cloned()),
             offset: applied.map_or(0, |applied| applied.index.0),
         }

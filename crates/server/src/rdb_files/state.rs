@@ -136,6 +136,12 @@ impl Checkpoints {
         last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
     }
 
+    /// Returns for how many seconds the current checkpoint has been running, if there is one.
+    pub fn current_seconds(&self) -> Option<u64> {
+        let began = self.is_under_way().then(|| self.began.load(Ordering::Relaxed))?;
+        Some((clock::monotonic().as_millis() as u64).saturating_sub(began) / 1000)
+    }
+
     pub fn is_under_way(&self) -> bool {
         *self.under_way.lock()
     }

@@ -6,22 +6,22 @@
 
 use std::collections::VecDeque;
 
-use aryavarth_containment::contain;
 use aryavarth_data::error::{CommandError, CommandResult, Needs};
 use aryavarth_data::handles::work::Thread;
 use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
 use parking_lot::Mutex;
 
+use super::counted::CountedInterpreter;
 use super::functions::{Loaded, load_again};
-use super::{new_interpreter, with_interpreter};
+use super::with_interpreter;
 
 /// Maximum number of spare interpreters. Each can have many libraries.
 const MAX_SPARE: usize = 8;
 
 /// The spare interpreters, the least recently used one first.
 #[derive(Default)]
-pub(crate) struct LibraryInterpreters(Mutex<VecDeque<Box<Interpreter>>>);
+pub(crate) struct LibraryInterpreters(Mutex<VecDeque<CountedInterpreter>>);
 
 impl LibraryInterpreters {
     /// Calls `work` with an interpreter that has the library.
@@ -41,8 +41,8 @@ impl LibraryInterpreters {
             return with_interpreter(config, run)?;
         }
         let mut interpreter =
-            self.take(loaded, thread)?.map_or_else(|| new_interpreter(config), Ok)?;
-        let outcome = contain("Lua", || run(&mut interpreter))?;
+            self.take(loaded, thread)?.map_or_else(|| CountedInterpreter::new(config), Ok)?;
+        let outcome = interpreter.run(run)?;
         let mut spare = self.0.lock();
         if !interpreter.is_large() && spare.len() < MAX_SPARE {
             spare.push_back(interpreter);
@@ -57,7 +57,7 @@ impl LibraryInterpreters {
         &self,
         loaded: &Loaded,
         thread: Thread,
-    ) -> Result<Option<Box<Interpreter>>, CommandError> {
+    ) -> Result<Option<CountedInterpreter>, CommandError> {
         let mut spare = self.0.lock();
         match spare.iter().rposition(|interpreter| interpreter.has(&loaded.library)) {
             Some(place) => Ok(spare.remove(place)),

@@ -7,8 +7,10 @@
 //! | `functions` | the libraries of functions |
 //! | `interpreters` | the interpreters that have loaded these libraries |
 //! | `cache` | the scripts that clients can run by their hash |
+//! | `counted` | the total memory of all interpreters |
 
 pub(crate) mod cache;
+mod counted;
 pub(crate) mod functions;
 mod interpreters;
 pub(crate) mod running;
@@ -16,13 +18,14 @@ pub(crate) mod running;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth_containment::contain;
 use aryavarth_data::error::CommandError;
 use aryavarth_lua::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
 use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
 use self::cache::{Reason, ScriptCache};
+use self::counted::CountedInterpreter;
+pub(crate) use self::counted::interpreter_memory;
 use self::interpreters::LibraryInterpreters;
 use self::running::RunningScripts;
 
@@ -33,9 +36,8 @@ pub(crate) const STACK_SIZE: usize = 8 << 20;
 pub(crate) const COMPILED_ON_WORKER: usize = 64 << 10;
 
 thread_local! {
-    /// Scripts are compiled once for each thread that runs them. In a box, because each script moves
-    /// it out and in again.
-    static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
+    /// Scripts are compiled once for each thread that runs them.
+    static INTERPRETER: Cell<Option<CountedInterpreter>> = const { Cell::new(None) };
 }
 
 /// The scripts of a server.
@@ -111,11 +113,6 @@ const FULL: CommandError = CommandError::limit(
     "ERR The scripts of SCRIPT LOAD take a quarter of script-memory-limit; SCRIPT FLUSH removes them",
 );
 
-fn new_interpreter(config: &LiveConfig) -> Result<Box<Interpreter>, CommandError> {
-    let memory = config.hot().script_memory_limit();
-    Interpreter::new(memory).map(Box::new).map_err(CommandError::because)
-}
-
 /// Calls `work` with the interpreter of this thread.
 ///
 /// # Errors
@@ -125,8 +122,8 @@ pub(crate) fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
     // It is taken out, as a command of a script may load a library, which needs another interpreter.
-    let mut current = INTERPRETER.take().map_or_else(|| new_interpreter(config), Ok)?;
-    let result = contain("Lua", || work(&mut current))?;
+    let mut current = INTERPRETER.take().map_or_else(|| CountedInterpreter::new(config), Ok)?;
+    let result = current.run(work)?;
     // A new one is cheaper than one without free memory.
     if !current.is_large() {
         INTERPRETER.set(Some(current));

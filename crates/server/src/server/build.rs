@@ -121,6 +121,7 @@ pub(crate) fn build(
         shared,
         clients: Clients::default(),
         stats,
+        peak_memory: Default::default(),
         notifier,
         relay: Arc::default(),
         parked_watches: Default::default(),

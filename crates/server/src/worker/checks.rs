@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_connections::clients::BufferSizes;
+
 use super::connection::BlockedOn;
 use super::connections::{Connections, note_output_limit};
 use super::revoked::has_lost_job;
@@ -81,6 +83,10 @@ impl Connections {
                 self.end(token, reason);
             }
         }
+        let buffers = self.slab.iter().map(|(_, connection)| connection.client().buffers());
+        self.server
+            .clients
+            .record_buffers(now, buffers.fold(BufferSizes::default(), BufferSizes::max));
         self.server.parked_watches.expire(now);
         // The limit may have been lowered.
         self.evict();

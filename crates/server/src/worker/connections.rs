@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
-use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent};
+use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent, Origin};
 use aryavarth_connections::net::WorkerHandle;
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::session::key_wait::KeyWait;
@@ -157,7 +157,11 @@ impl Connections {
                 connection.client().touch(now);
             }
             connection.client().note_sent(sent);
-            self.server.stats.worker(self.number).sent(sent as u64);
+            if connection.client().is_replica() {
+                self.server.stats.replication().add_sent(sent as u64);
+            } else if !matches!(connection.client().origin(), Origin::Server(_)) {
+                self.server.stats.worker(self.number).sent(sent as u64);
+            }
             // The next round sends it.
             connection.refill();
         }

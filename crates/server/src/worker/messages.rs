@@ -89,6 +89,7 @@ impl Worker {
         let Some(token) = self.connections.token_of(done.client) else { return };
         self.connections.forget_key_wait(token);
         let connection = &mut self.connections.slab[token];
+        connection.client().end_replica_wait();
         // The replies of a transaction were checked one by one.
         let is_transaction = connection.session.end_loan();
         // A job that a kill has stopped may report that before the message of the kill arrives.

@@ -71,6 +71,24 @@ fn assert_closed(connection: &mut Connection) {
 }
 
 #[test]
+fn info_counts_the_links_and_the_traffic_between_nodes() {
+    const LENGTH: u64 = 1 << 20;
+    let cluster = start();
+    cluster.await_healthy();
+    let [leader, follower, _] = roles(&cluster);
+    let field = |node, name| connect(&cluster, node).info(name).parse::<u64>().unwrap();
+    assert_eq!(field(leader, "cluster_connections"), 2);
+    connect(&cluster, leader).call(&[b"SET", b"key", &vec![b'x'; LENGTH as usize]]);
+    eventually("the leader has sent the value to both followers", || {
+        field(leader, "total_net_repl_output_bytes") > 2 * LENGTH
+    });
+    eventually("a follower has received the value", || {
+        field(follower, "total_net_repl_input_bytes") > LENGTH
+    });
+    assert!(field(follower, "total_net_repl_output_bytes") < LENGTH);
+}
+
+#[test]
 fn each_node_takes_the_commands_of_a_single_server() {
     let cluster = start();
     let [leader, ..] = roles(&cluster);

@@ -11,6 +11,7 @@ mod eviction;
 mod file_names;
 mod followed;
 mod index_limit;
+mod info;
 mod key_permissions;
 mod long_work;
 mod maxmemory;

@@ -95,17 +95,42 @@ pub struct KeyCounts {
     pub average_ttl: u64,
 }
 
-/// The counts of the databases that have keys. In a cluster, the keys of all replicas on this node
-/// count.
-pub fn key_counts(data: &Data) -> Vec<KeyCounts> {
-    let scope = Scope::held(data);
+/// Whether a count of keys verifies blind writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Accuracy {
+    /// The count misses each key whose index entry an unverified blind write has displaced.
+    #[default]
+    Estimated,
+    /// The count may read much of the log, so it must not run on a worker.
+    Exact,
+}
+
+/// Returns whether an [estimated](Accuracy::Estimated) count may currently miss keys.
+pub fn has_unverified_writes(data: &Data) -> bool {
+    data.databases.all().any(|database| data.databases.keyspace(database).len_needs_disk())
+}
+
+/// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on this
+/// node count.
+pub fn key_count(data: &Data, database: Database, accuracy: Accuracy) -> u64 {
+    let keyspace = data.databases.keyspace(database);
+    let records = match accuracy {
+        Accuracy::Estimated => keyspace.estimated_len(),
+        Accuracy::Exact => keyspace.len(),
+    };
+    if records == 0 {
+        return 0;
+    }
+    // The server's own keys are left out, unless the store cannot be asked for them.
+    records.saturating_sub(Scope::held(data).own_keys(keyspace).unwrap_or(0))
+}
+
+/// Returns the [`key_count`] and the deadlines of each database that has keys.
+pub fn key_counts(data: &Data, accuracy: Accuracy) -> Vec<KeyCounts> {
     let counts = data.databases.all().filter_map(|database| {
-        let keyspace = data.databases.keyspace(database);
-        // The server's own keys are left out, unless the store cannot be asked for them.
-        let keys =
-            scope.count_at_once(data, keyspace).ok().flatten().unwrap_or(keyspace.estimated_len());
+        let keys = key_count(data, database, accuracy);
         (keys > 0).then(|| {
-            let (expiring, average_ttl) = expiring(data, keyspace, keys);
+            let (expiring, average_ttl) = expiring(data, data.databases.keyspace(database), keys);
             KeyCounts { database, keys, expiring, average_ttl }
         })
     });
@@ -125,8 +150,11 @@ pub fn show_key_counts(
         view.await_commit(data)?;
         let now = data.store.clock().running();
         let mut all = Vec::new();
-        for (database, _) in record_counts(data) {
+        for database in data.databases.all() {
             asker.keyspace = data.databases.keyspace(database).clone();
+            if asker.keyspace.is_empty() {
+                continue;
+            }
             let mut counts = KeyCounts { database, keys: 0, expiring: 0, average_ttl: 0 };
             let mut time = 0;
             each_entry(data, &asker, |entry| {
@@ -170,11 +198,4 @@ fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
         _ => found,
     };
     (expires.min(keys), total.checked_div(found).unwrap_or(0))
-}
-
-/// Number of records of each database that has any. Unlike [`key_counts`], this includes the
-/// server's own keys.
-pub fn record_counts(data: &Data) -> Vec<(Database, u64)> {
-    let count = |database| (database, data.databases.keyspace(database).estimated_len());
-    data.databases.all().map(count).filter(|(_, records)| *records > 0).collect()
 }

@@ -421,6 +421,12 @@ fn links(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     })
 }
 
+/// Returns the number of links that `CLUSTER LINKS` lists.
+pub(crate) fn link_count(cluster: &Clustered) -> usize {
+    let view = cluster.views.newest();
+    view.for_clients().map_or(0, |view| replies::linked_nodes(&view).len())
+}
+
 /// `CLUSTER COUNT-FAILURE-REPORTS node-id`: one opinion counts, that of the meta group's leader.
 fn count_failure_reports(
     cx: &mut ServerContext<'_, '_>,

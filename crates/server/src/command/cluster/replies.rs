@@ -61,22 +61,29 @@ fn master(entry: &ShardEntry<'_>, offset: u64, reply: &mut Reply<'_>) {
 
 /// `CLUSTER LINKS`: one to each node that answers. Their buffers are not counted.
 pub(super) fn links(view: &RedisView<'_>, reply: &mut Reply<'_>) {
-    let others = || view.topology.nodes().filter(|node| node.id != view.myself);
-    let linked: Vec<_> =
-        others().filter(|node| node.state != NodeState::Gone && answers(view, node.id)).collect();
+    let linked = linked_nodes(view);
     reply.array(linked.len());
     for node in linked {
         reply.map(6);
         reply.field("direction").bulk(b"to");
         reply
             .field("node")
-            .bulk(NodeName::of(view.topology.cluster(), node.id).to_string().as_bytes());
+            .bulk(NodeName::of(view.topology.cluster(), node).to_string().as_bytes());
         reply.field("create-time").integer(0);
         reply.field("events").bulk(b"rw");
         for buffer in ["send-buffer-allocated", "send-buffer-used"] {
             reply.field(buffer).integer(0);
         }
     }
+}
+
+/// Returns the other members that are reachable.
+pub(super) fn linked_nodes(view: &RedisView<'_>) -> Vec<NodeId> {
+    let members = view.topology.nodes().filter(|node| node.state != NodeState::Gone);
+    members
+        .map(|node| node.id)
+        .filter(|node| *node != view.myself && answers(view, *node))
+        .collect()
 }
 
 /// Whether a node is reachable, as far as is known.

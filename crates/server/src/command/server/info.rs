@@ -7,6 +7,7 @@
 //! ```
 
 mod commands;
+pub(super) mod constants;
 mod process;
 mod store;
 
@@ -16,7 +17,8 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::error::{CommandResult, parse_integer};
-use aryavarth_data::handles::all_keys;
+use aryavarth_data::handles::all_keys::{self, Accuracy};
+use aryavarth_data::handles::context::Mode;
 use aryavarth_indexer::Status;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
@@ -55,8 +57,12 @@ struct Page {
     refused: Option<BatchError>,
     /// Number of keys that commands wait for. Determined before, for the same reason.
     awaited_keys: usize,
+    /// The number of those keys on which a consumer group waits.
+    keys_awaited_by_groups: usize,
     /// Set if the client is connected to a follower of a replicated server.
     followed: Option<Followed>,
+    /// How the keys of the databases are counted.
+    accuracy: Accuracy,
 }
 
 impl Page {
@@ -193,16 +199,29 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         .collect();
     let (server, refused, awaited_keys) =
         (cx.server(), cx.data().refusal(), cx.data().awaited_keys());
-    let samples_keys = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
-        && all_keys::samples_deadlines(&server.data);
+    let keys_awaited_by_groups = cx.data().keys_awaited_by_groups();
+    let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
+        && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
+    // Monitoring polls all sections, and must not make the server read its log each time.
+    let verifies_writes = names.contains(KEYSPACE)
+        && cx.mode == Mode::Single
+        && all_keys::has_unverified_writes(&server.data);
+    let accuracy = if verifies_writes { Accuracy::Exact } else { Accuracy::Estimated };
     let followed = server.reported_leader(cx.session);
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
-        let page = Page { text: String::new(), refused, awaited_keys, followed };
+        let page = Page {
+            text: String::new(),
+            refused,
+            awaited_keys,
+            keys_awaited_by_groups,
+            followed,
+            accuracy,
+        };
         reply.verbatim(&filled(page, server, &names));
         Ok(())
     };
-    // That may wait for the disk.
-    if samples_keys { cx.offload(reply, write) } else { write(server, reply) }
+    // Counting keys and sampling their deadlines may wait for the disk.
+    if reads_records || verifies_writes { cx.offload(reply, write) } else { write(server, reply) }
 }
 
 /// `LOLWUT [VERSION version …]`: the version chooses the picture. What follows it is ignored.
@@ -246,6 +265,9 @@ pub(crate) fn everything(server: &Server) -> String {
 fn filled(mut page: Page, server: &Server, names: &BTreeSet<String>) -> String {
     for section in SECTIONS.iter().filter(|section| section.is_shown(names)) {
         (section.write)(&mut page, server);
+        for (_, name, value) in constants::INFO.iter().filter(|(of, ..)| *of == section.name) {
+            page.line(name, value);
+        }
     }
     page.text
 }

@@ -2,16 +2,21 @@
 //!
 //! Values are on disk, so the memory of a key is the size that `maxmemory` counts for it.
 
+use std::sync::Arc;
+
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
 use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_data::handles::all_keys;
+use aryavarth_data::handles::all_keys::{self, Accuracy};
 use aryavarth_data::handles::stored_size::stored_size;
 use aryavarth_os::{process, system};
 use aryavarth_resp::{Args, Reply};
 
+use super::info::constants;
 use crate::command::Command;
+use crate::memory_report::MemoryReport;
 use crate::run::ServerContext;
+use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("memory", SUBCOMMANDS).docs(
     "Shows what uses memory",
@@ -82,49 +87,52 @@ fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `MEMORY STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let (store, keys) = (server.data.store_stats(), server.data.databases().key_count());
-    let clients = server.data.memory().total() as u64;
-    // The operating system frees mapped memory when it needs some.
-    let resident = process::needed_memory();
-    let counted = server.data.counted_bytes();
-    let used = counted.unwrap_or(store.index_bytes + clients);
-    let dataset = counted.unwrap_or(store.live_bytes);
+    // Counting the keys looks up those of the server itself, which may wait for the disk.
+    if server.data.exceeds_memory() {
+        cx.offload(reply, write_stats)
+    } else {
+        write_stats(server, reply)
+    }
+}
+
+fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+    let store = server.data.store_stats();
+    let report = MemoryReport::measure(server, &store);
+    let key_count = |database| all_keys::key_count(&server.data, database, Accuracy::Estimated);
+    let databases = server.data.databases().all().map(|database| (database, key_count(database)));
+    let databases: Vec<_> = databases.filter(|(_, keys)| *keys > 0).collect();
+    let keys: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let counts = [
-        ("peak.allocated", process::peak_memory()),
-        ("total.allocated", used),
-        ("startup.allocated", 0),
-        ("replication.backlog", 0),
-        ("clients.slaves", 0),
-        ("clients.normal", clients),
-        ("cluster.links", 0),
-        ("aof.buffer", 0),
-        ("lua.caches", 0),
-        ("functions.caches", 0),
-        ("overhead.total", used - counted.unwrap_or(0)),
+        ("peak.allocated", report.peak),
+        ("total.allocated", report.used),
+        ("replication.backlog", report.parts.backlog),
+        ("clients.slaves", report.parts.replicas),
+        ("clients.normal", report.parts.clients),
+        ("aof.buffer", report.parts.append_only_buffer),
+        ("lua.caches", report.parts.scripts),
+        ("functions.caches", report.parts.functions),
+        ("script.VMs", report.interpreters),
+        ("overhead.total", report.overhead()),
         ("keys.count", keys),
-        ("keys.bytes-per-key", dataset.checked_div(keys).unwrap_or(0)),
-        ("dataset.bytes", dataset),
-        ("allocator.allocated", used),
-        ("allocator.active", resident),
-        ("allocator.resident", resident),
-        ("allocator-fragmentation.bytes", resident.saturating_sub(used)),
-        ("allocator-rss.bytes", 0),
-        ("rss-overhead.bytes", resident.saturating_sub(used)),
-        ("fragmentation.bytes", resident.saturating_sub(used)),
+        ("keys.bytes-per-key", report.dataset.checked_div(keys).unwrap_or(0)),
+        ("dataset.bytes", report.dataset),
+        ("allocator.allocated", report.allocated),
+        ("allocator.active", report.needed()),
+        ("allocator.resident", report.needed()),
+        ("allocator-fragmentation.bytes", report.fragmentation_bytes()),
+        ("rss-overhead.bytes", report.mapped),
+        ("fragmentation.bytes", report.fragmentation_bytes()),
     ];
-    let databases = all_keys::record_counts(&server.data);
-    let ratio = if used == 0 { 0.0 } else { resident as f64 / used as f64 };
-    let peak = 100.0 * used as f64 / process::peak_memory().max(1) as f64;
     let ratios = [
-        ("dataset.percentage", 0.0),
-        ("peak.percentage", peak),
-        ("allocator-fragmentation.ratio", ratio),
-        ("allocator-rss.ratio", 1.0),
-        ("rss-overhead.ratio", ratio),
-        ("fragmentation", ratio),
+        ("dataset.percentage", report.dataset_percentage()),
+        ("peak.percentage", report.peak_percentage()),
+        ("allocator-fragmentation.ratio", report.fragmentation_ratio()),
+        ("rss-overhead.ratio", report.mapped_ratio()),
+        ("fragmentation", report.fragmentation_ratio()),
+        constants::MEMORY_STATS_RATIO,
     ];
-    reply.map(counts.len() + databases.len() + ratios.len());
-    for (name, count) in counts {
+    reply.map(counts.len() + constants::MEMORY_STATS.len() + databases.len() + ratios.len());
+    for (name, count) in counts.into_iter().chain(constants::MEMORY_STATS) {
         reply.bulk(name.as_bytes());
         reply.integer(count as i64);
     }
@@ -136,8 +144,9 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
         reply.map(2);
         reply.bulk(b"overhead.hashtable.main");
         reply.integer(share as i64);
-        reply.bulk(b"overhead.hashtable.expires");
-        reply.integer(0);
+        let (name, value) = constants::MEMORY_STATS_OF_DATABASE;
+        reply.bulk(name.as_bytes());
+        reply.integer(value);
     }
     for (name, number) in ratios {
         reply.bulk(name.as_bytes());

@@ -145,6 +145,7 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
     }
     let transfer = rdb_files::send(cx.server(), cx.session.client(), content, [start, mark]);
     cx.session.send_snapshot(transfer.map_err(CommandError::because)?);
+    cx.session.client().become_replica();
     cx.server().primary.syncs.full.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }

@@ -42,10 +42,19 @@ pub(crate) struct Rewrites {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Status {
     pub is_under_way: bool,
+    /// When the latest one began, by the monotonic clock.
+    began: Duration,
     pub has_failed: bool,
     pub count: u64,
     /// Duration of the last one in seconds.
     pub seconds: Option<u64>,
+}
+
+impl Status {
+    /// Returns for how many seconds the current rewrite has been running, if there is one.
+    pub fn current_seconds(&self) -> Option<u64> {
+        self.is_under_way.then(|| clock::monotonic().saturating_sub(self.began).as_secs())
+    }
 }
 
 impl Rewrites {
@@ -80,11 +89,14 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
         upkeep::start(server).map_err(CommandError::because)?;
     }
     let rewrites = &server.primary.rewrites;
-    if std::mem::replace(&mut rewrites.status.lock().is_under_way, true) {
+    let mut status = rewrites.status.lock();
+    if std::mem::replace(&mut status.is_under_way, true) {
         return Err(CommandError::text(
             "ERR Background append only file rewriting already in progress",
         ));
     }
+    status.began = clock::monotonic();
+    drop(status);
     let mut thread = rewrites.thread.lock();
     let (own, earlier) = (Arc::clone(server), thread.take());
     let started = std::thread::Builder::new().name("aryavarth-aof".to_owned()).spawn(move || {
@@ -126,7 +138,7 @@ fn run(server: &Server) {
         }
         let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
         let (has_failed, count) = (outcome.is_err(), status.count + 1);
-        *status = Status { is_under_way: false, has_failed, count, seconds };
+        *status = Status { is_under_way: false, began, has_failed, count, seconds };
     };
     if !appends(server) {
         let outcome = rewrite(server);

@@ -194,8 +194,9 @@ impl<'r> Follower<'r> {
     /// Follows the master until the connection breaks.
     fn connect(&mut self) -> Result<(), Failure> {
         let Round { server, following, .. } = self.round;
+        let pace = Pace::new(Arc::clone(&server.data));
         let mut input =
-            Link::open(self.master, &server.config.current(), Pace::new(Arc::clone(&server.data)))?;
+            Link::open(self.master, &server.config.current(), pace, server.stats.replication())?;
         // Redis waits for some seconds before it begins a snapshot.
         *following.failure.lock() = None;
         let asked = self.position.as_ref().map(|it| (&*it.id, it.offset));

@@ -50,7 +50,8 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
     let pace = Pace::new(Arc::clone(data));
-    let mut input = Link::over(stream, &master, &data.config().current(), pace).ok()?;
+    let mut input =
+        Link::over(stream, &master, &data.config().current(), pace, &Arc::default()).ok()?;
     let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
     if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;

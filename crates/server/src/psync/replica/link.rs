@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use aryavarth_client::{Connection, Login, RdbLength};
 use aryavarth_cluster::clock;
+use aryavarth_connections::stats::ReplicationStats;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::Config;
 
@@ -45,6 +46,7 @@ pub(super) type Input = Connection<Link>;
 pub(super) struct Link {
     stream: Box<dyn Transport>,
     master: Arc<Master>,
+    stats: Arc<ReplicationStats>,
     /// Time after which a silent source counts as unreachable.
     timeout: Duration,
     last_read: Duration,
@@ -66,7 +68,12 @@ pub(super) enum Answer {
 
 impl Link {
     /// Connects and logs in.
-    pub fn open(master: &Arc<Master>, config: &Config, pace: Pace) -> Result<Input, Failure> {
+    pub fn open(
+        master: &Arc<Master>,
+        config: &Config,
+        pace: Pace,
+        stats: &Arc<ReplicationStats>,
+    ) -> Result<Input, Failure> {
         master.set_link(LinkState::Connecting);
         let keep = |socket| master.status.lock().socket = Some(socket);
         let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
@@ -74,7 +81,7 @@ impl Link {
             // The signal may have come before there was a socket to shut down.
             return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
         }
-        Link::over(stream, master, config, pace)
+        Link::over(stream, master, config, pace, stats)
     }
 
     /// Logs in on a new connection.
@@ -83,11 +90,13 @@ impl Link {
         master: &Arc<Master>,
         config: &Config,
         pace: Pace,
+        stats: &Arc<ReplicationStats>,
     ) -> Result<Input, Failure> {
         let now = clock::monotonic();
         let link = Link {
             stream,
             master: Arc::clone(master),
+            stats: Arc::clone(stats),
             timeout: config.repl_timeout.duration(),
             last_read: now,
             last_beat: now,
@@ -167,7 +176,7 @@ impl Read for Link {
                     }
                     self.last_read = clock::monotonic();
                     self.master.status.lock().last_read = self.last_read;
-                    return read;
+                    return read.inspect(|count| self.stats.add_received(*count as u64));
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aryavarth_acl::Reason;
 use aryavarth_connections::clients::{ConnectionEvent, Kind};
 use aryavarth_connections::stats::{CommandTotals, Stats, hit_ratio};
 use aryavarth_settings::Switch;
@@ -24,10 +25,16 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("instantaneous_ops_per_sec", rates.commands.round());
     page.line("total_net_input_bytes", counts.received);
     page.line("total_net_output_bytes", counts.sent);
-    page.line("total_net_repl_input_bytes", 0);
-    page.line("total_net_repl_output_bytes", 0);
-    page.line("instantaneous_input_kbps", format_args!("{:.2}", rates.received / 1024.0));
-    page.line("instantaneous_output_kbps", format_args!("{:.2}", rates.sent / 1024.0));
+    page.line("total_net_repl_input_bytes", counts.replication_received);
+    page.line("total_net_repl_output_bytes", counts.replication_sent);
+    for (name, bytes_per_second) in [
+        ("instantaneous_input_kbps", rates.received),
+        ("instantaneous_output_kbps", rates.sent),
+        ("instantaneous_input_repl_kbps", rates.replication_received),
+        ("instantaneous_output_repl_kbps", rates.replication_sent),
+    ] {
+        page.line(name, format_args!("{:.2}", bytes_per_second / 1024.0));
+    }
     page.line("rejected_connections", server.clients.total(ConnectionEvent::Refused));
     page.line("sync_full", load(&server.primary.syncs.full));
     page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
@@ -44,14 +51,11 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("pubsub_channels", registry.len(Kind::Channel));
     page.line("pubsub_patterns", registry.len(Kind::Pattern));
     page.line("pubsubshard_channels", registry.len(Kind::Shard));
-    page.line("latest_fork_usec", 0);
-    page.line("total_forks", 0);
-    page.line("migrate_cached_sockets", 0);
     let tracking = server.notifier.tracking().size();
     page.line("tracking_total_keys", tracking.keys);
     page.line("tracking_total_items", tracking.items);
     page.line("tracking_total_prefixes", tracking.prefixes);
-    page.line("unexpected_error_replies", 0);
+    page.line("unexpected_error_replies", stats.replication().failed_commands());
     page.line("total_error_replies", errors);
     page.line(
         "client_query_buffer_limit_disconnections",
@@ -61,7 +65,15 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
         "client_output_buffer_limit_disconnections",
         server.clients.total(ConnectionEvent::OverOutputLimit),
     );
-    page.line("acl_access_denied_auth", counts.denied_logins);
+    for (name, reason) in [
+        ("acl_access_denied_auth", Reason::Auth),
+        ("acl_access_denied_cmd", Reason::Command),
+        ("acl_access_denied_key", Reason::Key),
+        ("acl_access_denied_channel", Reason::Channel),
+        ("acl_access_denied_db", Reason::Database),
+    ] {
+        page.line(name, server.acl.log().total(reason));
+    }
     page.line("aryavarth_contained_panics", aryavarth_containment::count());
     page.line("aryavarth_log_dropped_lines", aryavarth_os::logging::dropped_lines());
     let stall = server.watchdog.stall();

@@ -1,11 +1,13 @@
 //! `INFO`: the process, its clients, its memory and its CPU time.
 
 use aryavarth_cluster::clock;
-use aryavarth_os::{process, system};
+use aryavarth_os::{process, service_manager, system};
 use aryavarth_write_path::metrics;
 
 use super::{Page, human};
+use crate::command::cluster::link_count;
 use crate::memory_budget;
+use crate::memory_report::MemoryReport;
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
 
@@ -20,9 +22,6 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.heading("Server");
     page.line("redis_version", REDIS_VERSION);
     page.line("aryavarth_version", VERSION);
-    page.line("redis_git_sha1", "00000000");
-    page.line("redis_git_dirty", 0);
-    page.line("redis_build_id", 0);
     let mode = if server.data.is_sharded() { "cluster" } else { "standalone" };
     page.line("redis_mode", mode);
     if server.replicated.is_some() {
@@ -33,7 +32,10 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.line("monotonic_clock", "POSIX clock_gettime");
     page.line("multiplexing_api", if cfg!(target_os = "linux") { "epoll" } else { "kqueue" });
     page.line("process_id", std::process::id());
-    page.line("process_supervised", "no");
+    page.line(
+        "process_supervised",
+        if service_manager::is_supervised() { "systemd" } else { "no" },
+    );
     page.line("run_id", &server.instance.run_id);
     page.line("tcp_port", config.port);
     if !config.availability_zone.is_empty() {
@@ -70,69 +72,64 @@ fn listener(address: &str) -> String {
 /// `# Clients`
 pub(super) fn clients(page: &mut Page, server: &Server) {
     let all = server.clients.all();
+    let buffers = server.clients.largest_recent_buffers();
     page.heading("Clients");
-    page.line("connected_clients", server.clients.count());
-    page.line("cluster_connections", 0);
+    page.line("connected_clients", all.iter().filter(|client| !client.is_replica()).count());
+    page.line("cluster_connections", server.cluster.as_deref().map_or(0, link_count));
     page.line("maxclients", server.config.hot().max_clients());
-    page.line("client_recent_max_input_buffer", server.clients.largest_input());
-    page.line("client_recent_max_output_buffer", server.clients.largest_output());
-    page.line("blocked_clients", all.iter().filter(|client| client.is_blocked()).count());
+    page.line("client_recent_max_input_buffer", buffers.input);
+    page.line("client_recent_max_output_buffer", buffers.output);
+    page.line("blocked_clients", all.iter().filter(|client| client.is_waiting()).count());
     page.line("tracking_clients", server.notifier.tracking().clients());
     page.line("pubsub_clients", all.iter().filter(|client| client.is_subscriber()).count());
-    page.line("clients_in_timeout_table", 0);
+    page.line("watching_clients", all.iter().filter(|client| client.is_watching()).count());
+    let with_timeout = all.iter().filter(|client| client.is_waiting_with_timeout());
+    page.line("clients_in_timeout_table", with_timeout.count());
     page.line("total_blocking_keys", page.awaited_keys);
-    page.line("total_blocking_keys_on_nokey", 0);
+    page.line("total_blocking_keys_on_nokey", page.keys_awaited_by_groups);
 }
 
 /// `# Memory`
 pub(super) fn memory(page: &mut Page, server: &Server) {
     let store = server.data.store_stats();
-    let clients = server.data.memory().total() as u64;
-    let allocated = store.index_bytes + clients;
-    // Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
-    let counted = server.data.counted_bytes();
-    let (used, dataset) = (counted.unwrap_or(allocated), counted.unwrap_or(0));
-    let (resident, peak) = (process::resident_memory(), process::peak_memory());
-    let mapped = process::mapped_files();
-    // The operating system frees mapped memory when it needs some.
-    let own = resident.saturating_sub(mapped);
-    page.heading("Memory");
-    page.bytes("used_memory", used);
-    page.bytes("used_memory_rss", resident);
-    page.bytes("used_memory_peak", peak.max(used));
-    page.line("used_memory_peak_perc", percent(used, peak.max(used)));
-    page.line("used_memory_overhead", used - dataset);
-    page.line("used_memory_startup", 0);
-    page.line("used_memory_dataset", dataset);
-    page.line("used_memory_dataset_perc", percent(dataset, used));
-    page.line("allocator_allocated", allocated);
-    page.line("allocator_active", own);
-    page.line("allocator_resident", own);
-    page.bytes("total_system_memory", system::total_memory());
-    page.bytes("used_memory_lua", 0);
-    let (scripts, bytes_of_scripts) = server.scripting.size();
-    page.bytes("used_memory_scripts", bytes_of_scripts as u64);
-    page.line("number_of_cached_scripts", scripts);
     let catalog = server.known_catalog();
+    let report = MemoryReport::measure(server, &store);
+    let MemoryReport { parts, mapped, .. } = &report;
+    page.heading("Memory");
+    page.bytes("used_memory", report.used);
+    page.bytes("used_memory_rss", report.resident);
+    page.bytes("used_memory_peak", report.peak);
+    page.line("used_memory_peak_perc", format_args!("{:.2}%", report.peak_percentage()));
+    page.line("used_memory_overhead", report.overhead());
+    page.line("used_memory_dataset", report.dataset);
+    page.line("used_memory_dataset_perc", format_args!("{:.2}%", report.dataset_percentage()));
+    page.line("allocator_allocated", report.allocated);
+    page.line("allocator_active", report.needed());
+    page.line("allocator_resident", report.needed());
+    page.bytes("total_system_memory", system::total_memory());
+    page.bytes("used_memory_lua", report.interpreters);
+    page.line("used_memory_vm_eval", report.interpreters);
+    page.bytes("used_memory_vm_total", report.interpreters);
+    page.line("used_memory_scripts_eval", parts.scripts);
+    page.line("used_memory_functions", parts.functions);
+    page.bytes("used_memory_scripts", parts.scripts + parts.functions);
+    page.line("number_of_cached_scripts", server.scripting.size().0);
     let functions = catalog.libraries.iter().map(|library| library.functions.len());
     page.line("number_of_functions", functions.sum::<usize>());
     page.line("number_of_libraries", catalog.libraries.iter().len());
     page.bytes("maxmemory", server.config.current().maxmemory.0);
     page.line("maxmemory_policy", server.config.current().maxmemory_policy.word());
-    page.line("mem_fragmentation_ratio", ratio(own, allocated));
-    page.line("mem_fragmentation_bytes", own.saturating_sub(allocated));
-    page.line("mem_not_counted_for_evict", 0);
-    page.line("mem_replication_backlog", 0);
-    page.line("mem_clients_slaves", 0);
-    page.line("mem_clients_normal", clients);
-    page.line("mem_aof_buffer", 0);
+    page.line("mem_fragmentation_ratio", format_args!("{:.2}", report.fragmentation_ratio()));
+    page.line("mem_fragmentation_bytes", report.fragmentation_bytes());
+    page.line("mem_replication_backlog", parts.backlog);
+    page.line("mem_total_replication_buffers", parts.backlog + parts.replicas);
+    page.line("mem_clients_slaves", parts.replicas);
+    page.line("mem_clients_normal", parts.clients);
+    page.line("mem_aof_buffer", parts.append_only_buffer);
     page.line("mem_allocator", "libc");
-    page.line("active_defrag_running", 0);
-    page.line("lazyfree_pending_objects", 0);
-    page.line("lazyfreed_objects", 0);
     page.line("aryavarth_counting_data", u8::from(server.data.is_counting()));
     page.line("aryavarth_mapped_log_bytes", mapped);
-    page.line("aryavarth_mapped_log_human", human(mapped));
+    page.line("aryavarth_mapped_log_human", human(*mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);
     page.line("aryavarth_index_human", human(store.index_bytes));
     let (counted, limit) = server.data.index_memory();
@@ -148,18 +145,12 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{:.2}%", 100.0 * part as f64 / whole)
 }
 
-fn ratio(part: u64, whole: u64) -> String {
-    format!("{:.2}", part as f64 / whole.max(1) as f64)
-}
-
 /// `# CPU`
 pub(super) fn cpu(page: &mut Page, _: &Server) {
     let time = process::cpu_time();
     page.heading("CPU");
     page.line("used_cpu_sys", format_args!("{:.6}", time.system.as_secs_f64()));
     page.line("used_cpu_user", format_args!("{:.6}", time.user.as_secs_f64()));
-    page.line("used_cpu_sys_children", "0.000000");
-    page.line("used_cpu_user_children", "0.000000");
 }
 
 /// The value below which this part of the values in a histogram is, interpolated within its bucket.

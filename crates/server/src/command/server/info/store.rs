@@ -44,23 +44,26 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("rdb_last_save_time", server.checkpoints.last_save.load(Ordering::Relaxed));
     page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));
     page.line("rdb_last_bgsave_time_sec", last_seconds);
-    page.line("rdb_current_bgsave_time_sec", -1);
+    let current_seconds = checkpoints.current_seconds().map_or(-1, u64::cast_signed);
+    page.line("rdb_current_bgsave_time_sec", current_seconds);
     page.line("rdb_saves", checkpoints.count());
     // Scripts choose by it which files to copy.
     let appends = server.cluster.is_some() || server.config.current().appendonly == Switch::Yes;
     page.line("aof_enabled", u8::from(appends));
     let rewrites = server.primary.rewrites.status();
     page.line("aof_rewrite_in_progress", u8::from(rewrites.is_under_way));
-    page.line("aof_rewrite_scheduled", 0);
     page.line("aof_last_rewrite_time_sec", rewrites.seconds.map_or(-1, u64::cast_signed));
-    page.line("aof_current_rewrite_time_sec", -1);
+    page.line(
+        "aof_current_rewrite_time_sec",
+        rewrites.current_seconds().map_or(-1, u64::cast_signed),
+    );
     page.line("aof_last_bgrewrite_status", status(!rewrites.has_failed));
     page.line("aof_rewrites", rewrites.count);
     page.line("aof_last_write_status", status(refused.is_none()));
     page.line("aof_current_size", store.log_bytes);
     page.line("aof_base_size", store.live_bytes);
     page.line("aof_buffer_length", server.primary.feed.tap_length());
-    page.line("aof_pending_bio_fsync", 0);
+    page.line("aof_pending_bio_fsync", u8::from(!server.log.sync_queue.is_idle()));
     page.line("aryavarth_durability", server.durability_text());
     page.line("aryavarth_directory", server.data.directory().display());
     let config = server.config.current();
@@ -133,7 +136,6 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
             format_args!("ip={host},port={port},state={state},offset={offset},lag={lag}"),
         );
     }
-    page.line("master_failover_state", "no-failover");
     let feed = feed.as_ref();
     page.line(
         "master_replid",
@@ -144,7 +146,7 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
     page.line("master_repl_offset", offset);
     page.line("second_repl_offset", previous.map_or(-1, |it| it.offset as i64 + 1));
     page.line("repl_backlog_active", u8::from(feed.is_some()));
-    page.line("repl_backlog_size", feed.map_or(0, |it| it.backlog_size));
+    page.line("repl_backlog_size", server.primary.feed.settings().backlog_size);
     page.line("repl_backlog_first_byte_offset", feed.map_or(0, |it| it.offset - it.kept + 1));
     page.line("repl_backlog_histlen", feed.map_or(0, |it| it.kept));
 }
@@ -157,7 +159,7 @@ fn leader(page: &mut Page, followed: &Followed) {
     page.line("master_port", port);
     page.line("master_link_status", if is_up { "up" } else { "down" });
     page.line("master_last_io_seconds_ago", if is_up { 0 } else { -1 });
-    page.line("master_sync_in_progress", 0);
+    page.line("master_sync_in_progress", u8::from(followed.is_receiving_snapshot));
     page.line("slave_read_repl_offset", followed.offset);
     page.line("slave_repl_offset", followed.offset);
     page.line("slave_priority", 100);
@@ -246,7 +248,8 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
 
 /// `# Keyspace`
 pub(super) fn keyspace(page: &mut Page, server: &Server) {
-    key_counts(page, all_keys::key_counts(&server.data));
+    let counts = all_keys::key_counts(&server.data, page.accuracy);
+    key_counts(page, counts);
 }
 
 pub(super) fn key_counts(page: &mut Page, counts: Vec<KeyCounts>) {

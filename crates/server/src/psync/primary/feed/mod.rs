@@ -130,6 +130,8 @@ pub(crate) struct Status {
     /// Number of bytes before `offset` that are kept.
     pub kept: u64,
     pub backlog_size: u64,
+    /// Bytes of memory of the backlog, which exceeds its size while a replica lags.
+    pub memory: u64,
     pub replicas: Vec<Progress>,
 }
 
@@ -232,6 +234,7 @@ impl Feed {
             offset: history.backlog.end(),
             kept: history.backlog.len(),
             backlog_size: history.settings.backlog_size,
+            memory: history.backlog.memory(),
             replicas: connected.cloned().collect(),
         }
     }

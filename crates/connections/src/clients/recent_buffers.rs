@@ -1,0 +1,57 @@
+//! Remembers the largest client buffers of the last seconds, so that a monitoring system that polls
+//! `INFO` also sees those that have been emptied since. Workers sample the sizes ten times a second,
+//! so a buffer that fills and empties between two samples is missed, as it is in Redis.
+
+use std::time::Duration;
+
+/// The number of seconds for which a size is remembered, which is the same as in Redis.
+const SECONDS: usize = 8;
+
+/// The bytes of requests that wait to be evaluated, and of replies that wait to be sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BufferSizes {
+    pub input: usize,
+    pub output: usize,
+}
+
+impl BufferSizes {
+    /// Returns the larger input and the larger output of the two.
+    #[must_use]
+    pub fn max(self, other: BufferSizes) -> BufferSizes {
+        BufferSizes { input: self.input.max(other.input), output: self.output.max(other.output) }
+    }
+}
+
+/// A ring with the largest sizes in each of the last seconds of the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct RecentBuffers([(u64, BufferSizes); SECONDS]);
+
+impl RecentBuffers {
+    pub fn record(&mut self, now: Duration, sizes: BufferSizes) {
+        let second = now.as_secs();
+        let slot = &mut self.0[(second % SECONDS as u64) as usize];
+        *slot = (second, if slot.0 == second { slot.1.max(sizes) } else { sizes });
+    }
+
+    pub fn largest(&self, now: Duration) -> BufferSizes {
+        let recent = self.0.iter().filter(|(second, _)| second + SECONDS as u64 > now.as_secs());
+        recent.map(|(_, sizes)| *sizes).fold(BufferSizes::default(), BufferSizes::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_forgotten_after_eight_seconds() {
+        let at = Duration::from_secs;
+        let mut recent = RecentBuffers::default();
+        recent.record(at(100), BufferSizes { input: 9, output: 1 });
+        recent.record(at(100), BufferSizes::default());
+        recent.record(at(103), BufferSizes { input: 2, output: 5 });
+        assert_eq!(recent.largest(at(107)), BufferSizes { input: 9, output: 5 });
+        assert_eq!(recent.largest(at(108)), BufferSizes { input: 2, output: 5 });
+        assert_eq!(recent.largest(at(111)), BufferSizes::default());
+    }
+}

@@ -1,0 +1,162 @@
+//! The memory figures that `INFO memory`, `MEMORY STATS` and the metrics share.
+//!
+//! Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine. Here,
+//! `maxmemory` limits data that is on disk, so `used_memory` is one of two quantities:
+//!
+//! | | `used_memory` | the dataset in it | its peak |
+//! |---|---|---|---|
+//! | with `maxmemory` | the size that the limit counts | all of it | updated after each batch |
+//! | without | the index, clients, the replication backlog and cached code | the index | [sampled](sample) |
+//!
+//! Each quantity has its own peak, and all ratios are derived here from a single measurement, so
+//! that related fields cannot contradict each other.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aryavarth::Stats;
+use aryavarth_os::process;
+
+use crate::scripting::interpreter_memory;
+use crate::server::Server;
+
+/// The highest sample of the quantity that `used_memory` shows without `maxmemory`, in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct PeakMemory(AtomicU64);
+
+/// The bytes of memory that the parts of the server account for.
+pub(crate) struct Parts {
+    pub index: u64,
+    /// The buffers of clients other than replicas.
+    pub clients: u64,
+    /// The buffers of replicas, and the backlog beyond its size that is kept because they lag.
+    pub replicas: u64,
+    /// The replication backlog, up to `repl-backlog-size`.
+    pub backlog: u64,
+    /// The changes that wait to be appended to the files of `BGREWRITEAOF`.
+    pub append_only_buffer: u64,
+    /// The source code of cached scripts.
+    pub scripts: u64,
+    /// The source code of function libraries.
+    pub functions: u64,
+}
+
+impl Parts {
+    /// Measures the parts, given the total of all connections, which includes those of replicas.
+    fn measure(server: &Server, store: &Stats, connections: usize) -> Parts {
+        let feed = server.primary.feed.status();
+        let of_replicas: usize = feed.replicas.iter().map(|it| it.client.memory()).sum();
+        let of_replicas = of_replicas.min(connections);
+        let backlog =
+            if feed.replicas.is_empty() { feed.memory } else { feed.memory.min(feed.backlog_size) };
+        let catalog = server.catalog.last_known();
+        Parts {
+            index: store.index_bytes,
+            clients: (connections - of_replicas) as u64,
+            replicas: of_replicas as u64 + (feed.memory - backlog),
+            backlog,
+            append_only_buffer: server.primary.feed.tap_length() as u64,
+            scripts: server.scripting.size().1 as u64,
+            functions: catalog.libraries.iter().map(|it| it.library.code().len() as u64).sum(),
+        }
+    }
+
+    fn total(&self) -> u64 {
+        let Parts { index, clients, replicas, backlog, append_only_buffer, scripts, functions } =
+            self;
+        index + clients + replicas + backlog + append_only_buffer + scripts + functions
+    }
+}
+
+/// Updates the peak of `used_memory` without `maxmemory`. Called several times a second.
+///
+/// The buffers of clients can grow and shrink between two samples, so their highest total since the
+/// previous sample is used.
+pub(crate) fn sample(server: &Server) {
+    sample_with(server, &server.data.store_stats());
+}
+
+fn sample_with(server: &Server, store: &Stats) {
+    let parts = Parts::measure(server, store, server.data.memory().take_peak());
+    server.peak_memory.0.fetch_max(parts.total(), Ordering::Relaxed);
+}
+
+/// One measurement of the server's memory. All sizes are in bytes.
+pub(crate) struct MemoryReport {
+    /// The value of `used_memory`.
+    pub used: u64,
+    /// The highest value that `used` has had.
+    pub peak: u64,
+    /// The part of `used` that the keys cause.
+    pub dataset: u64,
+    pub parts: Parts,
+    /// The Lua interpreters, which `used` does not include, as in Redis.
+    pub interpreters: u64,
+    /// All heap memory that is accounted for: the parts, Lua, the record cache and search indexes.
+    pub allocated: u64,
+    /// The resident memory of the process, including `mapped`.
+    pub resident: u64,
+    /// The resident pages of files, which the operating system reclaims when it needs memory.
+    pub mapped: u64,
+}
+
+impl MemoryReport {
+    pub fn measure(server: &Server, store: &Stats) -> MemoryReport {
+        sample_with(server, store);
+        let parts = Parts::measure(server, store, server.data.memory().total());
+        let total = parts.total();
+        let (used, peak, dataset) = match server.data.counted_bytes() {
+            Some(counted) => (counted, server.data.peak_counted_bytes(), counted),
+            None => {
+                let peak = server.peak_memory.0.fetch_max(total, Ordering::Relaxed).max(total);
+                (total, peak, parts.index)
+            }
+        };
+        let interpreters = interpreter_memory() as u64;
+        MemoryReport {
+            used,
+            peak,
+            dataset,
+            parts,
+            interpreters,
+            allocated: total + interpreters + store.cache_bytes + server.search.memory() as u64,
+            resident: process::resident_memory(),
+            mapped: process::mapped_files(),
+        }
+    }
+
+    /// Returns the part of `used` that the keys do not cause.
+    pub fn overhead(&self) -> u64 {
+        self.used - self.dataset
+    }
+
+    pub fn peak_percentage(&self) -> f64 {
+        100.0 * ratio(self.used, self.peak)
+    }
+
+    pub fn dataset_percentage(&self) -> f64 {
+        100.0 * ratio(self.dataset, self.used)
+    }
+
+    /// Returns the resident memory that the operating system cannot reclaim.
+    pub fn needed(&self) -> u64 {
+        self.resident.saturating_sub(self.mapped)
+    }
+
+    /// Returns the part of [`needed`](MemoryReport::needed) that is not accounted for.
+    pub fn fragmentation_bytes(&self) -> u64 {
+        self.needed().saturating_sub(self.allocated)
+    }
+
+    pub fn fragmentation_ratio(&self) -> f64 {
+        ratio(self.needed(), self.allocated)
+    }
+
+    /// Returns the factor by which mapped files increase the resident memory.
+    pub fn mapped_ratio(&self) -> f64 {
+        ratio(self.resident, self.needed())
+    }
+}
+
+fn ratio(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
+}
