@@ -173,8 +173,11 @@ impl Scope {
         }
     }
 
-    /// The number of keys in a keyspace, if these are all keys of the store, so that none has to be
-    /// read. Else `None`. It is exact in a cluster, where no write is blind.
+    /// Returns the exact number of keys in a keyspace if this scope covers the whole store, so that
+    /// no scan is needed. Otherwise returns `None`.
+    ///
+    /// After blind writes, on a node as on a single server, this waits for the disk, because the
+    /// store has to verify whether those writes added keys or replaced them.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -186,7 +189,7 @@ impl Scope {
         if *self != Scope::held(data) {
             return Ok(None);
         }
-        Ok(Some(keyspace.estimated_len().saturating_sub(self.own_keys(keyspace)?)))
+        Ok(Some(keyspace.len().saturating_sub(self.own_keys(keyspace)?)))
     }
 
     /// The number of keys in a keyspace that the server stores for itself.

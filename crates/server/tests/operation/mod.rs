@@ -12,6 +12,7 @@ mod file_names;
 mod followed;
 mod index_limit;
 mod info;
+mod key_counts;
 mod key_permissions;
 mod long_work;
 mod maxmemory;
