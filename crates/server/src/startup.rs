@@ -158,7 +158,7 @@ impl Running {
                 closed?;
                 saved.map_err(|error| {
                     Error::OldData(format!(
-                        "the store has all data, but the files for a Redis are outdated: {error}"
+                        "the store has all data, but the files for a Redis were not saved: {error}"
                     ))
                 })
             }

@@ -74,7 +74,8 @@ fn final_save(server: &Server, flags: &ShutdownFlags) -> Result<Option<FinalSave
     server.checkpoints.begin_next();
     match rdb_files::save(server, AtShutdown::Abort) {
         Ok(()) => Ok(Some(FinalSave::Always)),
-        Err(_) if flags.has(ShutdownFlag::Force) => Ok(Some(FinalSave::Never)),
+        // The shutdown tries again, so that the exit code reports a lasting failure.
+        Err(_) if flags.has(ShutdownFlag::Force) => Ok(Some(FinalSave::Always)),
         Err(error) => Err(error),
     }
 }

@@ -206,6 +206,9 @@ settings! {
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
         /// stopping the server
         "skip-unreadable" skip_unreadable: Switch = Switch::No, Live;
+        /// Whether a store is kept when files of Redis replace it, and the files of a Redis when a save
+        /// replaces them; with no, they are removed, as in Redis
+        "keep-replaced-data" keep_replaced_data: Switch = Switch::Yes, Live;
         /// Number of databases that clients can select; in a cluster at most 16
         "databases" databases: u16 = 16, [1, 16384] "", Restart;
     }

@@ -9,14 +9,14 @@
 mod stamp;
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use self::stamp::{Inode, Stamp};
 use crate::rdb_header::Header;
@@ -77,6 +77,15 @@ struct Transfer {
     is_expired: bool,
 }
 
+/// The files from which a store was created.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The [`digest`] of the files.
+    pub digest: String,
+    /// The last write of the load. While the store has no later one, the files have all its data.
+    pub sequence: u64,
+}
+
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct List {
     entries: Vec<Entry>,
@@ -84,6 +93,8 @@ struct List {
     names: Vec<FileNames>,
     transfer: Option<Transfer>,
     place: Option<Place>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
 }
 
 /// It changes if the store is copied, moved, or restored in the same directory.
@@ -282,6 +293,14 @@ impl KnownFiles {
         }
     }
 
+    pub fn origin(&self) -> Option<&Origin> {
+        self.list.origin.as_ref()
+    }
+
+    pub fn set_origin(&mut self, origin: Option<Origin>) {
+        self.list.origin = origin;
+    }
+
     pub fn names(&self) -> &[FileNames] {
         &self.list.names
     }
@@ -357,6 +376,23 @@ pub fn end_handover(directory: &Path) -> io::Result<()> {
     }
     fs::remove_file(note)?;
     File::open(directory)?.sync_all()
+}
+
+/// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong enough
+/// to decide that a second copy of the data may be removed.
+pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
+    let mut hash = Xxh3::new();
+    for path in files {
+        let file = File::open(path)?;
+        hash.update(&file.metadata()?.len().to_le_bytes());
+        let mut reader = BufReader::with_capacity(1 << 20, file);
+        while let bytes @ [_, ..] = reader.fill_buf()? {
+            hash.update(bytes);
+            let length = bytes.len();
+            reader.consume(length);
+        }
+    }
+    Ok(format!("{:032x}", hash.digest128()))
 }
 
 /// A hash of both ends of a file, and its length.

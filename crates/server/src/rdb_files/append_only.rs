@@ -19,7 +19,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use aryavarth_os::files::create_private;
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, Switch};
 
 use super::found::sync_directory;
 use super::own_files::{self, has_data, keep, replace};
@@ -94,7 +94,10 @@ impl<'c> AppendOnly<'c> {
         sync_directory(&self.folder)?;
         let lines = self.read_manifest()?;
         if !lines.starts_with(OUTDATED) {
-            replace(&self.manifest, &format!("{OUTDATED}{lines}"))?;
+            let marked = format!("{OUTDATED}{lines}");
+            // A full volume has no room for a new manifest, but the block of the old one has.
+            replace(&self.manifest, &marked)
+                .or_else(|error| overwrite(&self.manifest, &marked).or(Err(error)))?;
         }
         let single = &self.before_redis_7;
         if single.is_file() && has_data(single) {
@@ -115,6 +118,13 @@ impl<'c> AppendOnly<'c> {
     }
 }
 
+/// Replaces the content of an existing file in place by a longer text.
+fn overwrite(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
 /// New files under temporary names, which are removed unless they are finished.
 pub(crate) struct Renewal<'c> {
     all: AppendOnly<'c>,
@@ -132,7 +142,8 @@ impl Renewal<'_> {
     pub fn finish(self) -> io::Result<(PathBuf, u64)> {
         let (all, config) = (&self.all, self.all.config);
         let (old, length) = (all.files_in_folder()?, fs::metadata(&self.base)?.len());
-        if old.iter().any(|file| has_data(file) && !own_files::is_own(config, file)) {
+        let is_foreign = |file: &PathBuf| has_data(file) && !own_files::is_own(config, file);
+        if config.keep_replaced_data == Switch::Yes && old.iter().any(is_foreign) {
             let name = all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?;
             replace(&keep(config, &old)?.join(name), &all.read_manifest()?.replace(OUTDATED, ""))?;
         }

@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
 use aryavarth_cluster::{DataDir, is_being_replaced};
-use aryavarth_exit::known_files::{KnownFiles, LIST, Relation, end_handover, fingerprint};
+use aryavarth_exit::known_files::{KnownFiles, LIST, Relation, digest, end_handover, fingerprint};
 use aryavarth_exit::rdb_header::Header;
 use aryavarth_settings::{Config, Sources, Switch};
 
 use super::append_only::AppendOnly;
 use super::found::{Choice, MARK, files_to_load};
 use super::names::NODE_FILE;
+use super::outdated::outdated_path;
 use super::own_files::{self, files_with_data, handed_over};
 use super::save::dump_path;
 use super::verdict::{Files, Role, Store, Verdict, decide};
@@ -27,6 +28,16 @@ use super::{earlier_store, instances};
 
 /// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.
 pub(super) const SEEN: &str = "redis-files-seen";
+
+/// What a start does with the store that it finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Served,
+    /// The files replace it, and it moves to another folder.
+    Kept,
+    /// The files replace it, and it has no data of its own, or the operator wants no replaced data.
+    Discarded,
+}
 
 /// Leaves the store with which the server continues in `segments`, or none if files are to be loaded.
 ///
@@ -46,9 +57,9 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
         true => present.clone(),
         false => instances::own_store(config, sources, present.as_deref())?,
     };
-    let verdict = match &own {
+    let fate = match &own {
         Some(folder) => judge(config, sources, role, folder)?,
-        None => Verdict::Continue,
+        None => Fate::Served,
     };
     // Another server may run here.
     let lock = || KvStore::lock_directory(directory, &Options::default()).map_err(io::Error::other);
@@ -56,10 +67,14 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
         let _lock = lock()?;
         instances::exchange(directory, present.as_deref(), own.as_deref())?;
     }
-    if verdict != Verdict::Load {
+    if fate == Fate::Served {
         return end_handover(directory);
     }
     let _lock = lock()?;
+    if fate == Fate::Discarded {
+        tracing::info!("the files of Redis were replaced or removed: the earlier store is removed");
+        return earlier_store::discard(directory);
+    }
     earlier_store::move_aside(directory)?;
     match files_to_load(config, sources, directory).is_ok_and(|files| files.is_empty()) {
         true => earlier_store::retire(directory),
@@ -75,27 +90,53 @@ pub(crate) fn is_replaced_node(config: &Config) -> bool {
         && is_being_replaced(&DataDir::new(&config.dir))
 }
 
-/// The verdict for the store in `folder`. A refusal is an error.
-fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::Result<Verdict> {
+/// Decides on the store in `folder`. A refusal is an error.
+fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::Result<Fate> {
     let mut known = KnownFiles::read_in(&config.dir, folder.to_owned())?;
     recognise(config, &mut known)?;
     let saved = handed_over(&config.dir, folder, &known);
     let mut inspection = Inspection { config, sources, role, folder, known, saved, facts: None };
     let (files, paths) = inspection.files()?;
     if files == Files::Unchanged {
-        return Ok(Verdict::Continue);
+        return Ok(Fate::Served);
     }
     let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
     let names = names.join(", ");
     match decide(files, role, inspection.store()?) {
         Verdict::Continue => {
             tracing::info!(files = names, "files of Redis changed: continuing with the store");
-            Ok(Verdict::Continue)
+            Ok(Fate::Served)
         }
         // The folder of a converted KVS1 store may also have the logs of other programs.
-        Verdict::Load if instances::can_move(folder) => Ok(Verdict::Load),
+        Verdict::Load if instances::can_move(folder) => {
+            if inspection.has_no_own_data()? {
+                return Ok(Fate::Discarded);
+            }
+            check_last_save(config, &paths)?;
+            if config.keep_replaced_data == Switch::No {
+                return Ok(Fate::Discarded);
+            }
+            earlier_store::check_limit(&config.dir).map(|()| Fate::Kept)
+        }
         _ => Err(io::Error::other(refusal(files, role, &names, folder))),
     }
+}
+
+/// Refuses an RDB file that has appeared after the server set its own aside. Many entry points fetch a
+/// backup whenever that file is missing, so the operator may not want the data to be replaced.
+fn check_last_save(config: &Config, changed: &[PathBuf]) -> io::Result<()> {
+    let dump = dump_path(config);
+    let outdated = outdated_path(config);
+    if !outdated.is_file() || !changed.contains(&dump) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the last save did not succeed, and {dump} has appeared since, perhaps only because it was \
+         missing. The store has later writes, so nothing was changed. To continue with the store, \
+         move {dump} to another directory. To load it instead, move {outdated} to another directory",
+        dump = dump.display(),
+        outdated = outdated.display()
+    )))
 }
 
 fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
@@ -132,6 +173,8 @@ fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
             known.follow_rename(&file);
         }
     }
+    // The volume may have been too full to note that the server has set the RDB file aside.
+    known.follow_rename(&outdated_path(config));
     known.note_if_just_sent(&dump_path(config))
 }
 
@@ -240,13 +283,25 @@ impl Inspection<'_> {
         Ok(match (self.saved.is_some(), self.known.is_in_place()) {
             (true, true) => Store::Saved,
             (true, false) => Store::SavedCopy,
-            _ if self.role == Role::Single && self.facts()?.is_some_and(|it| it.is_empty) => {
-                Store::Empty
-            }
+            _ if self.role == Role::Single && self.has_no_own_data()? => Store::Empty,
             _ if self.known.is_empty() => Store::Unlisted,
             (false, true) => Store::InPlace,
             (false, false) => Store::Copied,
         })
+    }
+
+    /// Whether the store is empty, or was loaded from files with the content of the present ones and
+    /// has not been written since. An entry point that copies the same file at each start leaves it so.
+    fn has_no_own_data(&mut self) -> io::Result<bool> {
+        let Some(facts) = self.facts()? else { return Ok(false) };
+        if facts.is_empty {
+            return Ok(true);
+        }
+        let Some(origin) = self.known.origin().filter(|it| it.sequence == facts.last.0) else {
+            return Ok(false);
+        };
+        let files = files_to_load(self.config, self.sources, &self.config.dir).unwrap_or_default();
+        Ok(digest(&files).is_ok_and(|content| content == origin.digest))
     }
 
     /// `None` if the store waits for its turn, or is unreadable, which is a usual reason to put a
@@ -259,7 +314,8 @@ impl Inspection<'_> {
                 opened => opened.ok().map(|store| Facts {
                     id: store.id(),
                     last: store.last_version(),
-                    is_empty: store.keyspaces().iter().all(|keyspace| keyspace.len == 0),
+                    is_empty: store.stats().quarantined_segments == 0
+                        && store.keyspaces().iter().all(|keyspace| keyspace.len == 0),
                 }),
             });
         }

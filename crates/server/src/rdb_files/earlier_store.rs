@@ -2,17 +2,21 @@
 //!
 //! ```text
 //!  segments ─ a load begins ─▶ segments-during-load ─ it succeeds ─▶ segments-before-redis-TIME
-//!      ▲                                │
-//!      └─ it fails, or is interrupted ──┘
+//!   │  ▲                                │
+//!   │  └─ it fails, or is interrupted ──┘
+//!   └─ it is not needed any more ─▶ segments-discarded ─▶ removed
 //! ```
 //!
 //! The name of the folder is the only state, so the next start can finish each step.
+//!
+//! A kept store may have the only copy of some writes, so the server never removes it. Instead, it
+//! refuses to replace another store once there are [`MAX_KEPT`], as they would fill the volume.
 
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these folders")]
 
 use std::fs;
-use std::io;
-use std::path::Path;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_cluster::clock;
@@ -22,6 +26,55 @@ use super::found::{MARK, Mark, sync_directory};
 use super::instances;
 
 pub(super) const DURING_LOAD: &str = "segments-during-load";
+pub(super) const DISCARDED: &str = "segments-discarded";
+/// The start of the name of each kept store.
+pub(super) const KEPT: &str = "segments-before-redis-";
+/// Maximum number of kept stores in a directory.
+const MAX_KEPT: usize = 3;
+
+/// Returns the folders of the kept stores, the oldest first.
+fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut folders = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(KEPT) {
+            folders.push(entry.path());
+        }
+    }
+    folders.sort();
+    Ok(folders)
+}
+
+/// Fails with the ways out if no further store may be kept.
+pub(super) fn check_limit(directory: &Path) -> io::Result<()> {
+    let kept = kept_stores(directory)?;
+    if kept.len() < MAX_KEPT {
+        return Ok(());
+    }
+    let oldest = kept[..=kept.len() - MAX_KEPT].iter().map(|it| format!("'{}'", it.display()));
+    Err(io::Error::other(format!(
+        "the files of Redis were replaced or removed again, and {} earlier stores are kept already. \
+         Each may have writes that exist nowhere else, so nothing was changed. To go on, remove the \
+         oldest: rm -r {}. If the data is meant to be replaced at each start, set the variable \
+         ARYAVARTH_KEEP_REPLACED_DATA=no",
+        kept.len(),
+        oldest.collect::<Vec<_>>().join(" ")
+    )))
+}
+
+/// Removes the store, whose data exists elsewhere, or is not wanted by the operator.
+pub(super) fn discard(directory: &Path) -> io::Result<()> {
+    end_handover(directory)?;
+    rename(directory, SEGMENTS, DISCARDED)?;
+    remove_discarded(directory)
+}
+
+fn remove_discarded(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory.join(DISCARDED)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
 
 pub(super) fn move_aside(directory: &Path) -> io::Result<()> {
     rename(directory, SEGMENTS, DURING_LOAD)
@@ -41,14 +94,21 @@ pub(super) fn retire(directory: &Path) -> io::Result<()> {
         return Ok(());
     }
     end_handover(directory)?;
-    let kept = format!("{SEGMENTS}-before-redis-{}", clock::wall().as_millis());
+    let kept = format!("{KEPT}{}", clock::wall().as_millis());
     rename(directory, DURING_LOAD, &kept)?;
-    tracing::warn!(kept, "the files of Redis were replaced or removed: the earlier store is kept");
+    tracing::warn!(
+        kept,
+        "the files of Redis were replaced or removed: the earlier store is kept; remove it when you \
+         no longer need it, as a start refuses to keep more than {MAX_KEPT}"
+    );
     Ok(())
 }
 
-/// Undoes a load that an earlier start has left unfinished.
+/// Undoes a load, or completes a removal, that an earlier start has left unfinished.
 pub(super) fn recover(directory: &Path) -> io::Result<()> {
+    if directory.join(DISCARDED).exists() {
+        remove_discarded(directory)?;
+    }
     let mark = directory.join(MARK);
     let is_aside = directory.join(DURING_LOAD).exists();
     // The load may be that of another server.

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_cluster::clock;
+use aryavarth_exit::known_files::{Origin, digest};
 use aryavarth_os::process::usable_memory;
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
@@ -23,6 +24,8 @@ use aryavarth_values::rdb::{Item, RdbError, RdbReader, is_rdb_file};
 use super::applier::{Applier, cause_of, commands_for, spools_in};
 use super::found::Found;
 use super::indexes::{Flushes, drop_indexes_but};
+use super::save::dump_path;
+use super::{own_files, space};
 use crate::server::Server;
 
 /// Number of batches on their way.
@@ -77,7 +80,9 @@ fn after_refusal(error: &str) -> &'static str {
     match cause_of(error) {
         "MISCONF" => {
             "enlarge the volume, or remove what earlier loads have kept: the folders \
-             `segments-before-redis-*` and `redis-originals`"
+             `segments-before-redis-*` and `redis-originals`. If the files replace a store that you no \
+             longer need, start once with the variable ARYAVARTH_KEEP_REPLACED_DATA=no, which removes \
+             that store before the load"
         }
         "OOM" => "give the server more memory",
         _ => WAYS_OUT,
@@ -89,15 +94,28 @@ fn after_refusal(error: &str) -> &'static str {
 /// # Errors
 /// [`LoadError`]. The server must stop then.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
+    // If a file cannot be read, the load says why.
+    let content = digest(&found.files).ok();
     read_files(server, &found.files)?;
     server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
-    super::divergence::note_files(&server.config.current(), server.config.sources(), &found.files);
+    let config = server.config.current();
+    let sequence = server.data.last_version();
+    super::divergence::note_files(&config, server.config.sources(), &found.files);
+    // Without this note, the next load keeps the store, which is always safe.
+    let _ = own_files::update_list(&config, |known| {
+        known.set_origin(content.map(|digest| Origin { digest, sequence: sequence.0 }));
+        Ok(())
+    });
+    if found.files == [dump_path(&config)] {
+        server.checkpoints.set_saved(sequence, 0);
+    }
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
-    if let Err(error) = super::earlier_store::retire(&server.config.current().dir) {
+    if let Err(error) = super::earlier_store::retire(&config.dir) {
         tracing::warn!(%error, "earlier store not renamed: the next start tries again");
     }
-    super::own_files::take_over(&server.config.current(), server.config.sources());
+    own_files::take_over(&config, server.config.sources());
+    space::warn_if_short(&config, &server.data.store_stats());
     server.loading.end();
     Ok(())
 }

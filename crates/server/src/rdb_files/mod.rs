@@ -9,7 +9,9 @@
 //! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
 //!
 //! Invariants:
-//! - Files that this store did not write are never lost: `own_files` keeps them before they are replaced.
+//! - Files that this store did not write are never lost: `own_files` keeps them before they are replaced,
+//!   unless the operator has set `keep-replaced-data no`.
+//! - After a failed save, no file that lacks writes has the name of the RDB file: see `outdated`.
 //! - If the files that a Redis would load have changed, `verdict` decides: continue, load or refuse.
 //! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
 //!   a start that finds it begins again with an empty store.
@@ -24,10 +26,12 @@ mod indexes;
 mod instances;
 mod load;
 pub(crate) mod names;
+mod outdated;
 mod own_connection;
 pub(crate) mod own_files;
 mod save;
 pub(crate) mod schedule;
+mod space;
 pub(crate) mod state;
 mod store_copy;
 mod transfer;

@@ -21,7 +21,7 @@ const BACKUPS: &str = "backups";
 pub(super) const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
-const OWN: [&str; 16] = [
+const OWN: [&str; 17] = [
     SEGMENTS,
     "logs",
     NODE_FILE,
@@ -35,6 +35,7 @@ const OWN: [&str; 16] = [
     HANDOVER,
     found::MARK,
     earlier_store::DURING_LOAD,
+    earlier_store::DISCARDED,
     divergence::SEEN,
     own_files::ORIGINALS,
     store_copy::FOLDER,
@@ -49,6 +50,7 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
     ] {
         if name == ".."
             || name.starts_with(instances::WAITING)
+            || name.starts_with(earlier_store::KEPT)
             || OWN.iter().any(|own| own.eq_ignore_ascii_case(name))
         {
             return Err(format!("{option}: the name `{name}` is reserved; choose another one"));

@@ -1,7 +1,8 @@
 //! Keeps the list of known files current, and keeps the files that this store did not write.
 //!
 //! Such a file may have what the store lacks, such as values that the load has skipped. So it gets a
-//! second name in `redis-originals/` before it is replaced.
+//! second name in `redis-originals/` before it is replaced, unless that folder has an equal file, or
+//! the operator has set `keep-replaced-data no`.
 
 #![allow(
     clippy::disallowed_methods,
@@ -13,7 +14,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use aryavarth_cluster::clock;
-use aryavarth_exit::known_files::{HANDOVER, KnownFiles, Relation, fingerprint};
+use aryavarth_exit::known_files::{HANDOVER, KnownFiles, Relation, digest, fingerprint};
 use aryavarth_exit::rdb_header::{Header, Lineage};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Sources, Switch};
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 
 use super::append_only::{AppendOnly, OUTDATED, is_appended_here};
 use super::found::sync_directory;
+use super::outdated::outdated_path;
 use super::save::dump_path;
 use super::{divergence, instances};
 
@@ -68,7 +70,8 @@ pub(super) fn files_with_data(config: &Config) -> Vec<PathBuf> {
 }
 
 pub(super) fn lineage(config: &Config) -> Lineage {
-    let files = data_files(config);
+    let mut files = data_files(config);
+    files.push(outdated_path(config));
     let is_valkey = files.iter().any(|file| Header::of(file).lineage == Lineage::Valkey);
     if is_valkey { Lineage::Valkey } else { Lineage::Redis }
 }
@@ -88,7 +91,8 @@ pub(super) fn update_list(
 pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
     update_list(config, |known| {
         known.note_if_sent(target)?;
-        if target.is_file() && has_data(target) && !known.may_overwrite(target) {
+        let is_foreign = target.is_file() && has_data(target) && !known.may_overwrite(target);
+        if is_foreign && config.keep_replaced_data == Switch::Yes {
             keep(config, &[target.to_owned()])?;
         }
         known.rename(written, target)
@@ -97,7 +101,7 @@ pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Res
 
 /// Whether the server looks after the append-only files: it does if the operator has asked for them, or
 /// if it has written or loaded them.
-pub(super) fn keeps_append_only(config: &Config) -> bool {
+pub(crate) fn keeps_append_only(config: &Config) -> bool {
     if config.given_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
         return true;
     }
@@ -161,13 +165,31 @@ pub(crate) fn retire(config: &Config, sources: &Sources) {
     divergence::note_files(config, sources, &[]);
 }
 
-/// Gives files of the server's directory a second name in a new folder, and returns that folder.
+/// Gives files of the server's directory a second name in a folder of `redis-originals/`, and returns
+/// that folder.
 pub(super) fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
+    let mut named = Vec::new();
+    for file in files {
+        named.push((file.as_path(), file.strip_prefix(&config.dir).map_err(io::Error::other)?));
+    }
+    keep_as(config, &named)
+}
+
+/// Works like [`keep`] for pairs of a file and its name in the folder. If a folder has these files
+/// already, no other is created, so that a file that is put back at each start is kept only once.
+pub(super) fn keep_as(config: &Config, files: &[(&Path, &Path)]) -> io::Result<PathBuf> {
     let originals = config.dir.join(ORIGINALS);
+    let has_all = |folder: &PathBuf| {
+        files.iter().all(|(file, name)| are_equal(file, &folder.join(name)).unwrap_or(false))
+    };
+    let existing = fs::read_dir(&originals).into_iter().flatten().flatten();
+    if let Some(folder) = existing.map(|entry| entry.path()).find(has_all) {
+        return Ok(folder);
+    }
     let mut folders = (clock::wall().as_secs()..).map(|second| originals.join(second.to_string()));
     let kept = folders.find(|folder| !folder.exists()).expect("the range has no end");
-    for file in files {
-        let target = kept.join(file.strip_prefix(&config.dir).map_err(io::Error::other)?);
+    for (file, name) in files {
+        let target = kept.join(name);
         fs::create_dir_all(target.parent().unwrap_or(&kept))?;
         // Some file systems have no hard links.
         fs::hard_link(file, &target).or_else(|_| copy(file, &target))?;
@@ -176,6 +198,10 @@ pub(super) fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
     let folder = kept.display();
     tracing::info!(%folder, "files of Redis kept before they are replaced: remove them when you like");
     Ok(kept)
+}
+
+fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
+    Ok(fingerprint(one)? == fingerprint(other)? && digest(&[one])? == digest(&[other])?)
 }
 
 pub(super) fn copy(file: &Path, target: &Path) -> io::Result<()> {

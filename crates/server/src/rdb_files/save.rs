@@ -1,7 +1,8 @@
 //! Writes `dump.rdb`, beside running writes.
 //!
 //! All keys are written as they were when the save began. The file replaces the old one when it is complete
-//! and on the disk.
+//! and on the disk. If the volume has no room for both, the old one is removed first, as the store has the
+//! data meanwhile. If the save fails, the old one is [set aside](super::outdated).
 
 #![allow(
     clippy::disallowed_methods,
@@ -19,12 +20,13 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_exit::rdb_header::Lineage;
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, RdbFormat};
-use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
 
 use super::dump::Dump;
 use super::dump::Survey;
+use super::outdated::{PreviousFile, outdated_path};
 use super::own_files;
+use super::space::{self, BoundedFile};
 use crate::server::Server;
 
 /// What an RDB file has.
@@ -42,7 +44,7 @@ pub(crate) enum AtShutdown {
     Continue,
 }
 
-/// Why there is no new RDB file. The old file is unchanged.
+/// Why there is no new RDB file.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", path.display())]
 struct SaveError {
@@ -56,14 +58,51 @@ struct SaveError {
 /// # Errors
 /// Why one of them is missing. The log and `INFO` show that, too.
 pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    server.checkpoints.clear_request();
     let outcome = server.data.checkpoint().map_err(CommandError::from);
-    let outcome = outcome.and_then(|()| replace_file(server, at_shutdown));
-    match &outcome {
-        Ok(()) => server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed),
-        Err(error) => tracing::warn!(%error, "save failed"),
+    match outcome.and_then(|()| replace_file(server, at_shutdown)) {
+        Ok(()) => {
+            server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed);
+            server.checkpoints.end(Ok(()));
+            Ok(())
+        }
+        Err(error) => {
+            // A shutdown decides itself whether the file is written, as `NOSAVE` leaves it alone.
+            let is_aborted =
+                at_shutdown == AtShutdown::Abort && server.data.shutdown().is_requested();
+            let error = if is_aborted { error } else { after_failure(server, error) };
+            tracing::warn!(%error, "save failed");
+            server.checkpoints.end(Err(error.to_string()));
+            Err(error)
+        }
     }
-    server.checkpoints.end((&outcome).into());
-    outcome
+}
+
+/// Sets the RDB file aside, and arranges another attempt. Returns `error` with the fate of the file.
+fn after_failure(server: &Server, error: CommandError) -> CommandError {
+    let config = server.config.current();
+    if !config.save.is_empty() {
+        server.checkpoints.request_save();
+    }
+    let outdated = outdated_path(&config);
+    let fate = match set_aside_if_outdated(server) {
+        Ok(()) if !outdated.metadata().is_ok_and(|file| file.len() > 0) => return error,
+        Ok(()) => format!("the previous file is now {}", outdated.display()),
+        Err(why) => format!("the previous file is outdated, and cannot be renamed: {why}"),
+    };
+    CommandError::new(format!("{error}; {fate}"))
+}
+
+/// Renames the RDB file if it lacks changes. The caller must have begun a save.
+pub(super) fn set_aside_if_outdated(server: &Server) -> io::Result<()> {
+    // During a load, and for a transient store, the file may be the only complete copy of the data.
+    let is_only_a_copy = !server.loading.is_active() && !server.transience.is_active();
+    let checkpoints = &server.checkpoints;
+    if is_only_a_copy && checkpoints.writes_files() && checkpoints.unsaved_changes(&server.data) > 0
+    {
+        PreviousFile::of(&server.config.current(), server.data.store_id()).set_aside()?;
+    }
+    Ok(())
 }
 
 /// The path of the RDB file.
@@ -71,34 +110,45 @@ pub(super) fn dump_path(config: &Config) -> PathBuf {
     config.dir.join(config.dbfilename.as_str())
 }
 
-fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
-    let config = server.config.current();
-    // A node gets its data from the other nodes, so it has the file only if the operator wants one.
-    let is_wanted = config.mode() != Mode::Replicated
-        || !config.save.is_empty()
-        || own_files::keeps_append_only(&config);
-    if !server.checkpoints.writes_files() || !is_wanted {
-        return Ok(());
-    }
-    let path = dump_path(&config);
-    let mut unfinished = path.as_os_str().to_owned();
-    let is_transient = server.transience.is_active();
-    if is_transient {
+/// Returns the path under which the RDB file is written.
+pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
+    let mut unfinished = dump_path(config).into_os_string();
+    if server.transience.is_active() {
         // Other servers may save in the same directory.
         unfinished.push(format!(".{}", server.instance.run_id));
     }
     unfinished.push(".tmp");
+    unfinished.into()
+}
+
+fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    if !server.checkpoints.writes_files() {
+        return Ok(());
+    }
+    let config = server.config.current();
+    let path = dump_path(&config);
+    let unfinished = unfinished_path(server, &config);
+    let proceed = || match at_shutdown {
+        AtShutdown::Abort => check_running(&server.data),
+        AtShutdown::Continue => Ok(()),
+    };
     let replace = || {
         let unlogged = server.checkpoints.unlogged_changes();
         let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
         let sequence = dump.sequence;
-        let keys = write_file(&config, dump, unfinished.as_ref(), || match at_shutdown {
-            AtShutdown::Abort => check_running(&server.data),
-            AtShutdown::Continue => Ok(()),
-        })?;
-        match is_transient {
-            true => super::transient::install(server, unfinished.as_ref(), &path)?,
-            false => own_files::install(&config, unfinished.as_ref(), &path)?,
+        let file = NewFile::of(&config, dump, &proceed)?;
+        let keys;
+        if server.transience.is_active() {
+            keys = file.write(&unfinished, &proceed)?;
+            super::transient::install(server, &unfinished, &path)?;
+        } else {
+            let previous = PreviousFile::of(&config, server.data.store_id());
+            make_room(server, &previous, || file.length(&proceed))?;
+            keys = file.write(&unfinished, &proceed)?;
+            own_files::install(&config, &unfinished, &path)?;
+            if let Err(error) = previous.remove_outdated() {
+                tracing::warn!(%error, "outdated RDB file not removed");
+            }
         }
         server.checkpoints.set_saved(sequence, unlogged);
         tracing::info!(file = %path.display(), keys, "RDB file written");
@@ -109,6 +159,32 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         let _ = fs::remove_file(&unfinished);
         CommandError::because(SaveError { path, source })
     })
+}
+
+/// Removes the previous file if the new one fits only without it, and fails if it does not fit at all.
+///
+/// `length` returns the exact length of the new file. It reads all data, so it is called only if the
+/// volume is nearly too small.
+fn make_room(
+    server: &Server,
+    previous: &PreviousFile<'_>,
+    length: impl FnOnce() -> io::Result<u64>,
+) -> io::Result<()> {
+    let directory = server.data.directory();
+    let estimate = space::estimated_length(&server.data.store_stats(), previous.path());
+    if space::free_space(directory) >= space::needed_for(2 * estimate) {
+        return Ok(());
+    }
+    let needed = space::needed_for(length()?);
+    let free = space::free_space(directory);
+    if needed <= free {
+        return Ok(());
+    }
+    if needed > free + previous.reclaimable_bytes() {
+        return Err(space::no_room(needed, free));
+    }
+    tracing::info!("the volume has no room for two RDB files: the previous one is removed first");
+    previous.reclaim()
 }
 
 /// Fails if the server shuts down.
@@ -122,27 +198,60 @@ pub(crate) fn check_running(data: &Data) -> io::Result<()> {
 /// Writes and syncs an RDB file, and calls `proceed` often meanwhile. Returns the number of keys.
 pub(crate) fn write_file(
     config: &Config,
-    mut dump: Dump,
+    dump: Dump,
     path: &Path,
     proceed: impl Fn() -> io::Result<()>,
 ) -> io::Result<u64> {
-    dump.header.lineage = own_files::lineage(config);
-    let format = format(config, &dump, &proceed)?;
-    let now = clock::wall().as_secs().to_string();
-    let mut file =
-        Guarded { to: BufWriter::with_capacity(1 << 20, create_private(path)?), proceed };
-    let written = dump.write_rdb(&mut file, format, &[("ctime", &now)])?;
-    file.flush()?;
-    file.to.get_ref().sync_all()?;
-    if written.lost_field_deadlines > 0 {
-        let fields = written.lost_field_deadlines;
-        tracing::warn!(fields, "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`");
+    NewFile::of(config, dump, &proceed)?.write(path, &proceed)
+}
+
+/// The content of an RDB file that is not written yet. Each method calls `proceed` often, and stops
+/// when it fails.
+struct NewFile {
+    dump: Dump,
+    format: Format,
+    /// Seconds since 1970.
+    created: String,
+}
+
+impl NewFile {
+    fn of(
+        config: &Config,
+        mut dump: Dump,
+        proceed: &impl Fn() -> io::Result<()>,
+    ) -> io::Result<NewFile> {
+        dump.header.lineage = own_files::lineage(config);
+        let format = format(config, &dump, proceed)?;
+        Ok(NewFile { dump, format, created: clock::wall().as_secs().to_string() })
     }
-    if written.lost_producers > 0 {
-        let streams = written.lost_producers;
-        tracing::warn!(streams, "the RDB file lacks idempotent producers: see `rdb-format`");
+
+    /// Returns the length in bytes, without writing anything.
+    fn length(&self, proceed: &impl Fn() -> io::Result<()>) -> io::Result<u64> {
+        let mut sink = Guarded { to: io::sink(), proceed, length: 0 };
+        self.dump.write_rdb(&mut sink, self.format, &[("ctime", &self.created)])?;
+        Ok(sink.length)
     }
-    Ok(written.keys)
+
+    /// Writes and syncs the file. Returns the number of keys.
+    fn write(self, path: &Path, proceed: &impl Fn() -> io::Result<()>) -> io::Result<u64> {
+        let to = BufWriter::with_capacity(1 << 20, BoundedFile::new(create_private(path)?));
+        let mut file = Guarded { to, proceed, length: 0 };
+        let written = self.dump.write_rdb(&mut file, self.format, &[("ctime", &self.created)])?;
+        file.flush()?;
+        file.to.get_ref().sync()?;
+        if written.lost_field_deadlines > 0 {
+            let fields = written.lost_field_deadlines;
+            tracing::warn!(
+                fields,
+                "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`"
+            );
+        }
+        if written.lost_producers > 0 {
+            let streams = written.lost_producers;
+            tracing::warn!(streams, "the RDB file lacks idempotent producers: see `rdb-format`");
+        }
+        Ok(written.keys)
+    }
 }
 
 /// The oldest format that keeps all data, or the one that the operator has chosen.
@@ -179,16 +288,19 @@ pub(super) fn format(
     })
 }
 
-/// Fails as soon as `proceed` does.
+/// A writer that counts its bytes, and fails as soon as `proceed` does.
 struct Guarded<W, P> {
     to: W,
     proceed: P,
+    length: u64,
 }
 
 impl<W: Write, P: Fn() -> io::Result<()>> Write for Guarded<W, P> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         (self.proceed)()?;
-        self.to.write(bytes)
+        let written = self.to.write(bytes)?;
+        self.length += written as u64;
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,5 +1,8 @@
 //! When the RDB file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
 //! at shutdown.
+//!
+//! A save that is due is never skipped. It reads the keys one after the other, so the size of the memory
+//! does not matter, and if the volume is too small, it fails like any other save.
 
 #![allow(
     clippy::disallowed_methods,
@@ -19,33 +22,41 @@ use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_exit::rdb_header::Header;
-use aryavarth_os::process::usable_memory;
 use aryavarth_settings::{Config, SavePoints, Sources, Switch};
 use aryavarth_topology::Mode;
 
 use super::append_only::AppendOnly;
 use super::dump::Dump;
-use super::save::{AtShutdown, dump_path, save, write_file};
+use super::outdated::outdated_path;
+use super::save::{
+    AtShutdown, dump_path, save, set_aside_if_outdated, unfinished_path, write_file,
+};
 use super::{instances, own_files};
 use crate::rdb_files::state::{Checkpoints, FinalSave};
 use crate::server::Server;
 
 /// Interval at which the points are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// Delay before retrying after a failed save.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// After a failed save, the next attempt waits this many times as long as the failed one took, so that
+/// a lasting failure does not keep the disk busy.
+const RETRY_FACTOR: u32 = 10;
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Files that were removed or written again so long before a crash are no request to go back to them.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A single server that was started as a Redis has its defaults for `save` and `appendonly`. Any server
-/// that has an RDB file has that for `save`.
+/// that has an RDB file, or has set one aside, has that for `save`.
 pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
     let path = dump_path(config);
     let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
     if is_redis && config.given_appendonly().is_none() {
         config.appendonly = Switch::No;
     }
-    if !path.is_file() && (!is_redis || config.given_save().is_some()) {
+    if !path.is_file() && config.given_save().is_some() {
+        return;
+    }
+    if !path.is_file() && !is_redis && !outdated_path(config).is_file() {
         return;
     }
     match config.given_save() {
@@ -75,6 +86,17 @@ pub(crate) fn prepare(server: &Server) {
     if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
+    if !server.transience.is_active() {
+        // A save that was killed leaves its file, which may take much of the volume.
+        let _ = fs::remove_file(unfinished_path(server, &config));
+    }
+    let outdated = outdated_path(&config);
+    if !config.save.is_empty() && !path.exists() && outdated.is_file() {
+        let why =
+            format!("{} is missing, as a save before this start did not succeed", path.display());
+        server.checkpoints.inherit_failure(why);
+        server.checkpoints.request_save();
+    }
     server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
 }
 
@@ -85,25 +107,27 @@ pub(crate) fn prepare(server: &Server) {
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
-        let (mut pause, mut refreshed) = (TICK, clock::monotonic());
-        let (mut names, mut had_room) = (instances::names(&server.config.current()), true);
-        while !server.data.shutdown().is_requested_within(pause) {
+        let mut refreshed = clock::monotonic();
+        let mut names = instances::names(&server.config.current());
+        let mut retry_at = Duration::ZERO;
+        while !server.data.shutdown().is_requested_within(TICK) {
             let now = instances::names(&server.config.current());
             let has_new_names = std::mem::replace(&mut names, now) != names;
             if has_new_names || clock::monotonic() >= refreshed + REFRESH_INTERVAL {
                 refreshed = clock::monotonic();
                 refresh_list(&server);
             }
-            let mut is_due = is_due(&server);
-            if is_due {
-                is_due = has_room(&server);
-                if std::mem::replace(&mut had_room, is_due) && !is_due {
-                    tracing::warn!("{NO_ROOM}");
-                }
+            let began = clock::monotonic();
+            let may_begin = began >= retry_at || server.checkpoints.last_succeeded();
+            if may_begin
+                && is_due(&server)
+                && server.checkpoints.begin().is_ok()
+                && save(&server, AtShutdown::Abort).is_err()
+            {
+                let ended = clock::monotonic();
+                let delay = ended.saturating_sub(began) * RETRY_FACTOR;
+                retry_at = ended + delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
             }
-            let begins = is_due && server.checkpoints.begin().is_ok();
-            let has_failed = begins && save(&server, AtShutdown::Abort).is_err();
-            pause = if has_failed || !had_room { RETRY_DELAY } else { TICK };
         }
     })
 }
@@ -126,19 +150,6 @@ pub(crate) fn refresh_list(server: &Server) {
     }
 }
 
-const NO_ROOM: &str = "RDB file not written: the data is too large for the volume or the memory; set \
-                       `save` to write it regardless";
-
-/// A save that the operator has not asked for must not fill the volume, nor copy data that no Redis could load.
-fn has_room(server: &Server) -> bool {
-    let (config, live) = (server.config.current(), server.data.store_stats().live_bytes);
-    let length = dump_path(&config).metadata().map_or(0, |file| file.len());
-    // The new file, and as much again as it has grown.
-    let needed = live + live.saturating_sub(length);
-    let fits = server.data.disk_space().is_ok_and(|space| needed <= space.free);
-    config.given_save().is_some() || fits && live <= usable_memory()
-}
-
 /// About how many changes the RDB file lacks. Zero if the server writes none.
 pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     match checkpoints.writes_files() {
@@ -149,9 +160,10 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
 
 /// Whether `FLUSHALL` and a shutdown write the RDB file. Without `save`, they do so from the first
 /// `SAVE` on: otherwise a copy that is put back would equal the outdated file, and not be noticed.
-fn keeps_file_fresh(config: &Config) -> bool {
-    !config.save.is_empty()
-        || config.given_save().is_none() && own_files::is_own(config, &dump_path(config))
+fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
+    let has_saved =
+        || !server.checkpoints.last_succeeded() || own_files::is_own(config, &dump_path(config));
+    !config.save.is_empty() || config.given_save().is_none() && has_saved()
 }
 
 fn is_due(server: &Server) -> bool {
@@ -159,8 +171,11 @@ fn is_due(server: &Server) -> bool {
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
     let config = server.config.current();
-    let reached =
-        config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
+    if server.checkpoints.is_save_requested() && !keeps_file_fresh(server, &config) {
+        server.checkpoints.clear_request();
+    }
+    let reached = server.checkpoints.is_save_requested()
+        || config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
     reached && !server.loading.is_active() && !server.is_starting()
 }
 
@@ -168,7 +183,7 @@ fn is_due(server: &Server) -> bool {
 pub(crate) fn after_flush(server: &Server) {
     let config = server.config.current();
     if server.checkpoints.writes_files()
-        && keeps_file_fresh(&config)
+        && keeps_file_fresh(server, &config)
         && (config.given_save().is_some() || dump_path(&config).exists())
         && !server.loading.is_active()
     {
@@ -176,6 +191,34 @@ pub(crate) fn after_flush(server: &Server) {
         // The keys are removed either way. The log and `INFO` show a failure.
         let _ = save(server, AtShutdown::Abort);
     }
+}
+
+/// Whether a shutdown without `SAVE` or `NOSAVE` may write the RDB file. This reads no file.
+pub(crate) fn may_save_at_shutdown(server: &Server) -> bool {
+    let checkpoints = &server.checkpoints;
+    let config = server.config.current();
+    let has_saved = checkpoints.count() > 0 || !checkpoints.last_succeeded();
+    checkpoints.writes_files()
+        && (!config.save.is_empty() || config.given_save().is_none() && has_saved)
+}
+
+/// Saves before the connection of a `SHUTDOWN` is closed, because a script may copy the file as soon
+/// as that command returns. [`at_shutdown`] saves again only if clients write meanwhile, or this fails.
+pub(crate) fn before_shutdown(server: &Server) {
+    if !server.loading.is_active() && !is_file_current(server, &server.config.current()) {
+        server.checkpoints.begin_next();
+        // The server stops either way, and its exit code reports a lasting failure.
+        let _ = save(server, AtShutdown::Abort);
+    }
+}
+
+/// Whether this process has saved the RDB file, and nothing has changed since.
+fn is_file_current(server: &Server, config: &Config) -> bool {
+    let dump = dump_path(config);
+    server.checkpoints.count() > 0
+        && unsaved_changes(&server.data, &server.checkpoints) == 0
+        && own_files::is_own(config, &dump)
+        && Header::of(&dump).sequence == Some(server.checkpoints.saved())
 }
 
 /// Writes the files with which a Redis continues. No client writes any more.
@@ -206,25 +249,23 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     if let Err(error) = noted {
         tracing::warn!(%error, "files of Redis not noted");
     }
-    let mut is_current = server.checkpoints.count() > 0
-        && unsaved_changes(&server.data, &server.checkpoints) == 0
-        && own_files::is_own(&config, &dump)
-        && Header::of(&dump).sequence == Some(server.checkpoints.saved());
     let is_wanted = match final_save {
         FinalSave::Always => true,
         FinalSave::Never => false,
         FinalSave::IfConfigured => {
-            keeps_file_fresh(&config) || keeps_append_only && config.given_save().is_none()
+            keeps_file_fresh(server, &config) || keeps_append_only && config.given_save().is_none()
         }
     };
+    let mut is_current = is_file_current(server, &config);
+    let mut outcome = Ok(());
     if is_wanted && !is_current {
-        is_current = final_save == FinalSave::Always || has_room(server);
-        if is_current {
-            server.checkpoints.begin_next();
-            save(server, AtShutdown::Continue)?;
-        } else {
-            tracing::warn!("{NO_ROOM}");
+        server.checkpoints.begin_next();
+        // This comes first, because a service manager may kill the process during a long save.
+        if let Err(error) = set_aside_if_outdated(server) {
+            tracing::warn!(%error, "outdated RDB file not renamed");
         }
+        outcome = save(server, AtShutdown::Continue);
+        is_current = outcome.is_ok();
     }
     // In Redis, `NOSAVE` concerns only the RDB file.
     let is_on = config.given_appendonly() == Some(Switch::Yes);
@@ -233,8 +274,9 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         let renewed = renew_append_only(server, &config, saved);
         saved = Some(renewed.map_err(CommandError::because)?);
     } else if keeps_append_only {
-        return Ok(());
+        return outcome;
     }
+    outcome?;
     match saved {
         // Otherwise the other nodes may have continued.
         Some(file) if config.mode() != Mode::Replicated => {

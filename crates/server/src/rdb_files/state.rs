@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
-use aryavarth_connections::stats::Outcome;
 use aryavarth_data::{Data, bookkeeping};
 use parking_lot::{Condvar, Mutex};
 
@@ -34,7 +33,10 @@ pub struct Checkpoints {
     unlogged: AtomicU64,
     under_way: Mutex<bool>,
     ended: Condvar,
-    failed: AtomicBool,
+    /// Why the last save failed, if it did.
+    failure: Mutex<Option<String>>,
+    /// Whether a save is due regardless of the save points.
+    is_requested: AtomicBool,
     saves: AtomicU64,
     /// Start of the current checkpoint or of the last one, in milliseconds of the monotonic clock.
     began: AtomicU64,
@@ -86,19 +88,33 @@ impl Checkpoints {
         self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
     }
 
-    pub fn end(&self, outcome: Outcome) {
+    /// Ends a checkpoint. An error is the reason that `INFO` and the console show for the failure.
+    pub fn end(&self, outcome: Result<(), String>) {
         let now = clock::monotonic().as_millis() as u64;
         self.took.store(now.saturating_sub(self.began.load(Ordering::Relaxed)), Ordering::Relaxed);
-        self.failed.store(outcome == Outcome::Failed, Ordering::Relaxed);
-        if outcome == Outcome::Succeeded {
+        if outcome.is_ok() {
             self.saves.fetch_add(1, Ordering::Relaxed);
         }
+        *self.failure.lock() = outcome.err().map(|why| why.replace(char::is_control, " "));
         self.admit_next();
     }
 
     fn admit_next(&self) {
         *self.under_way.lock() = false;
         self.ended.notify_one();
+    }
+
+    /// Makes a save due now, if the server keeps its RDB file current.
+    pub fn request_save(&self) {
+        self.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_save_requested(&self) -> bool {
+        self.is_requested.load(Ordering::Relaxed)
+    }
+
+    pub fn clear_request(&self) {
+        self.is_requested.store(false, Ordering::Relaxed);
     }
 
     pub fn final_save(&self) -> FinalSave {
@@ -148,7 +164,17 @@ impl Checkpoints {
 
     /// Whether the last one succeeded. True if there was none.
     pub fn last_succeeded(&self) -> bool {
-        !self.failed.load(Ordering::Relaxed)
+        self.failure.lock().is_none()
+    }
+
+    /// Returns why the last save failed, on one line.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    /// Reports that the last save of an earlier process did not succeed.
+    pub fn inherit_failure(&self, why: String) {
+        *self.failure.lock() = Some(why);
     }
 
     /// Number of successful ones.

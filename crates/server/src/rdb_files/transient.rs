@@ -123,8 +123,10 @@ pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
 /// written nor loaded completely is kept.
 pub(super) fn install(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
     let mut known = server.transience.known_file.lock();
-    if target.is_file() && fingerprint(target).ok() != *known {
-        own_files::keep(&server.config.current(), &[target.to_owned()])?;
+    let config = server.config.current();
+    let is_foreign = target.is_file() && fingerprint(target).ok() != *known;
+    if is_foreign && config.keep_replaced_data == Switch::Yes {
+        own_files::keep(&config, &[target.to_owned()])?;
     }
     let saved = fingerprint(written)?;
     fs::rename(written, target)?;

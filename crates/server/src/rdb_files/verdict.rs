@@ -18,7 +18,7 @@
 //!
 //! # Invariants
 //! - A refusal changes nothing in the directory.
-//! - A load keeps the store in another folder.
+//! - A load keeps the store in another folder, unless it is empty, or the operator wants no replaced data.
 //! - The last file that the store wrote is known after any crash, so it never replaces later writes.
 
 /// The state of the files. If they differ, the greatest one counts.
@@ -53,6 +53,7 @@ pub(super) enum Store {
     Saved,
     /// The same, but it was copied.
     SavedCopy,
+    /// It has no keys, or nothing was written since it was loaded from files with the same content.
     Empty,
     /// It has no list of known files, as after a restore.
     Unlisted,

@@ -95,6 +95,8 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
 fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.primary.feed.restart("the data is replaced");
     server.checkpoints.note_unlogged_change();
+    // A replica of Redis stores the snapshot that it receives as its RDB file.
+    server.checkpoints.request_save();
     server.notifier.flush(work)
 }
 

@@ -72,12 +72,16 @@ fn flush(
     if !is_flush_mode(args.from(1)) {
         return Err(CommandError::Syntax);
     }
+    let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
     if cx.mode == Mode::Transaction {
         all_keys::remove_in_transaction(&mut cx.data(), &databases)?;
+        if is_all {
+            // The save cannot begin before the transaction or script has ended.
+            cx.server().checkpoints.request_save();
+        }
         reply.ok();
         return Ok(());
     }
-    let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
     // A source or a backup has the definitions of its indexes as commands of their own.
     let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender().is_trusted();
     cx.offload_ok(reply, move |server| {

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::NotWhole;
-use aryavarth_connections::stats::Outcome;
 use aryavarth_data::Shutdown;
 use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_data::handles::context::Mode;
@@ -22,7 +21,7 @@ use crate::proxy::replicated::Replicated;
 use crate::psync::primary::farewell;
 use crate::psync::primary::rewrite;
 use crate::rdb_files::state::Busy;
-use crate::rdb_files::{self, AtShutdown, names};
+use crate::rdb_files::{self, AtShutdown, names, schedule};
 use crate::run::ServerContext;
 use crate::stop;
 
@@ -126,7 +125,7 @@ fn background_save(
         let _ = rdb_files::save(&own, AtShutdown::Abort);
     });
     if let Err(error) = started {
-        server.checkpoints.end(Outcome::Failed);
+        server.checkpoints.end(Err(format!("cannot start a thread: {error}")));
         return Err(CommandError::new(format!("ERR cannot start a thread: {error}")));
     }
     reply.simple("Background saving started");
@@ -235,15 +234,23 @@ fn shutdown(
     };
     let flags = args.iter().skip(1).map(flag).collect::<Option<Vec<_>>>();
     let flags = flags.and_then(ShutdownFlags::new).ok_or(CommandError::Syntax)?;
+    // A save would wait for a long script, which only the shutdown ends.
+    let saves_by_default = !flags.has(ShutdownFlag::Save)
+        && !flags.has(ShutdownFlag::NoSave)
+        && schedule::may_save_at_shutdown(cx.server())
+        && cx.server().scripting.running.oldest().is_none();
     if stop::waits(cx.server(), &flags) {
         // The connection stays open after `SHUTDOWN ABORT`.
         let client = Arc::clone(cx.session.client());
         return cx.offload(reply, move |server, _| {
+            if saves_by_default {
+                schedule::before_shutdown(server);
+            }
             stop::run(server, &flags).map(|()| server.workers.kill(&client))
         });
     }
     cx.session.close();
-    let saves = flags.has(ShutdownFlag::Save);
+    let saves = flags.has(ShutdownFlag::Save) || saves_by_default;
     if !saves {
         stop::conclude(cx.server(), &flags, None)?;
         if cx.server().cluster.is_none() {
@@ -251,6 +258,9 @@ fn shutdown(
         }
     }
     cx.offload(reply, move |server, _| {
+        if saves_by_default {
+            schedule::before_shutdown(server);
+        }
         if saves {
             stop::conclude(server, &flags, None)?;
         }
@@ -270,8 +280,6 @@ fn await_handover(shutdown: &Shutdown, replicated: Option<&Replicated>) {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_connections::stats::Outcome;
-
     use crate::rdb_files::state::Checkpoints;
 
     #[test]
@@ -279,10 +287,10 @@ mod tests {
         let checkpoints = Checkpoints::default();
         checkpoints.begin().unwrap();
         assert!(checkpoints.begin().is_err() && checkpoints.is_under_way());
-        checkpoints.end(Outcome::Failed);
+        checkpoints.end(Err("no room".to_owned()));
         assert!(!checkpoints.is_under_way() && !checkpoints.last_succeeded());
         checkpoints.begin().unwrap();
-        checkpoints.end(Outcome::Succeeded);
+        checkpoints.end(Ok(()));
         assert!(checkpoints.count() == 1 && checkpoints.last_succeeded());
     }
 }

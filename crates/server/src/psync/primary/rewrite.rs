@@ -21,7 +21,7 @@ use aryavarth_write_path::Commands;
 use parking_lot::Mutex;
 
 use super::{TICK, upkeep};
-use crate::rdb_files::{AppendOnly, Appended, Choice, Dump, check_running, write_file};
+use crate::rdb_files::{AppendOnly, Appended, Choice, Dump, check_running, own_files, write_file};
 use crate::server::Server;
 
 /// The later commands may be as long as this, or as the base. A Redis would rewrite them then.
@@ -142,6 +142,9 @@ fn run(server: &Server) {
     };
     if !appends(server) {
         let outcome = rewrite(server);
+        if outcome.is_err() && own_files::keeps_append_only(&server.config.current()) {
+            mark_outdated(server);
+        }
         // Under the lock, as a `CONFIG SET appendonly yes` meanwhile cannot begin its own rewrite.
         let mut status = rewrites.status.lock();
         if !appends(server) {
@@ -234,9 +237,15 @@ fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Resul
     if changes.is_empty() { Ok(()) } else { later.append(&changes) }
 }
 
-fn stop_appending(server: &Server) {
+/// Makes a Redis refuse the files. If that is impossible, `INFO` and the metrics report a failure.
+fn mark_outdated(server: &Server) {
     if let Err(error) = AppendOnly::of(&server.config.current()).mark_outdated() {
         tracing::warn!(%error, "append-only files not marked as outdated: a Redis would load them");
+        server.primary.rewrites.status.lock().has_failed = true;
     }
+}
+
+fn stop_appending(server: &Server) {
+    mark_outdated(server);
     server.primary.feed.close_tap();
 }

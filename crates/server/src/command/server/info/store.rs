@@ -66,6 +66,9 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aof_pending_bio_fsync", u8::from(!server.log.sync_queue.is_idle()));
     page.line("aryavarth_durability", server.durability_text());
     page.line("aryavarth_directory", server.data.directory().display());
+    if let Some(why) = checkpoints.failure() {
+        page.line("aryavarth_save_problem", why);
+    }
     let config = server.config.current();
     if config.backup_to.reveal().is_some() {
         let (backups, problem) = (&server.backups, server.backups.problem(&config));

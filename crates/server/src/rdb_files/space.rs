@@ -1,0 +1,138 @@
+//! The space that the files of Redis need on the volume, which they share with the log.
+//!
+//! An RDB file is only a copy of the data, so writing it must not make the writes of clients fail.
+//! A save therefore leaves some [`headroom`], and fails before the volume is full.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use aryavarth::Stats;
+use aryavarth_settings::{Config, Switch};
+use rustix::fs::StatVfs;
+
+use super::own_files::keeps_append_only;
+use super::save::dump_path;
+
+const MIB: u64 = 1 << 20;
+/// Number of bytes after which a file is synced. Without these syncs, dirty pages would fill the
+/// memory of a container, and the final sync would delay those of the log.
+const SYNC_INTERVAL: u64 = 8 * MIB;
+
+/// Returns the free space on the volume of `directory` in bytes, or `u64::MAX` if it is unknown.
+pub(super) fn free_space(directory: &Path) -> u64 {
+    available(rustix::fs::statvfs(directory))
+}
+
+/// Some network and FUSE file systems report no size at all, which must not count as a full volume.
+fn available(volume: rustix::io::Result<StatVfs>) -> u64 {
+    match volume {
+        Ok(volume) if volume.f_blocks > 0 => volume.f_bavail.saturating_mul(volume.f_frsize),
+        _ => u64::MAX,
+    }
+}
+
+/// Returns the space that must remain free for the log after a file of `length` bytes is written.
+fn headroom(length: u64) -> u64 {
+    (length / 16).clamp(length.min(4 * MIB), 1024 * MIB)
+}
+
+/// Returns the free space that is needed to write a file of `length` bytes.
+pub(super) fn needed_for(length: u64) -> u64 {
+    length + headroom(length)
+}
+
+/// Estimates the length of the next RDB file from the store and from the previous file.
+pub(super) fn estimated_length(stats: &Stats, previous: &Path) -> u64 {
+    stats.live_bytes.max(previous.metadata().map_or(0, |file| file.len()))
+}
+
+/// Returns the error for a file that needs more than the free space.
+pub(super) fn no_room(needed: u64, free: u64) -> io::Error {
+    let text = format!(
+        "the volume has {} free, but the file needs at least {}",
+        mebibytes(free),
+        mebibytes(needed)
+    );
+    io::Error::new(ErrorKind::StorageFull, text)
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / MIB as f64)
+}
+
+/// Warns if the volume is too small to save the data that was just loaded, or to load a backup of it.
+///
+/// Redis needs room for two RDB files. This server also has its store, keeps the files that it has
+/// loaded, and keeps the store while a backup is loaded. So a volume that was large enough for Redis
+/// may be too small, and the operator should learn that now, rather than during an emergency.
+pub(super) fn warn_if_short(config: &Config, stats: &Stats) {
+    let loaded = dump_path(config);
+    let files = 1 + u64::from(keeps_append_only(config));
+    let for_save = needed_for(files * estimated_length(stats, &loaded));
+    let (for_save, for_both, alternative) = match config.keep_replaced_data {
+        Switch::Yes => (
+            for_save,
+            for_save + stats.log_bytes,
+            ", or set `keep-replaced-data no`, so that a save or a load may first remove the data \
+             that it replaces",
+        ),
+        Switch::No => {
+            let rest = for_save.saturating_sub(loaded.metadata().map_or(0, |file| file.len()));
+            (rest, rest, "")
+        }
+    };
+    let free = free_space(&config.dir);
+    if free >= for_both {
+        return;
+    }
+    let what = match free < for_save {
+        true => "to save the data, or to put a backup back",
+        false => "to put a backup back",
+    };
+    tracing::warn!(
+        free = mebibytes(free),
+        needed_to_save = mebibytes(for_save),
+        needed_to_save_and_put_back = mebibytes(for_both),
+        "the volume is too small {what}: enlarge it by about {}{alternative}",
+        mebibytes(for_both - free)
+    );
+}
+
+/// A new file that is synced while it grows, and refuses the writes that would fill its volume.
+pub(super) struct BoundedFile {
+    file: File,
+    length: u64,
+    synced: u64,
+}
+
+impl BoundedFile {
+    pub fn new(file: File) -> BoundedFile {
+        BoundedFile { file, length: 0, synced: 0 }
+    }
+
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+impl Write for BoundedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let needed = needed_for(self.length + bytes.len() as u64);
+        let free = available(rustix::fs::fstatvfs(&self.file)).saturating_add(self.length);
+        if needed > free {
+            return Err(no_room(needed, free));
+        }
+        if self.length >= self.synced + SYNC_INTERVAL {
+            self.file.sync_data()?;
+            self.synced = self.length;
+        }
+        let written = self.file.write(bytes)?;
+        self.length += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
