@@ -443,3 +443,17 @@ tests:
             exp_annotations:
               summary: "The backup of a is older than backup-lag"
               description: "The log of the server has the cause. Check the bucket and the credentials."
+  - name: SaveFailing
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_save_failed{job="aryavarth",instance="a"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - {alertname: AryavarthSaveFailing, eval_time: 14m}
+      - alertname: AryavarthSaveFailing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a cannot save its RDB file or its append-only files"
+              description: "The store has all data, but scripts that copy these files get no backup. The console and the log have the cause."

@@ -192,3 +192,10 @@ groups:
         annotations:
           summary: "The backup of {{ $labels.instance }} is older than backup-lag"
           description: "The log of the server has the cause. Check the bucket and the credentials."
+      - alert: AryavarthSaveFailing
+        expr: aryavarth_save_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its RDB file or its append-only files"
+          description: "The store has all data, but scripts that copy these files get no backup. The console and the log have the cause."

@@ -48,6 +48,8 @@ pub enum Trouble {
     Fenced(String),
     /// Writes succeed, but do not reach the backup.
     Backup(String),
+    /// Writes succeed, but the last save of the RDB file or of the append-only files has failed.
+    Save(String),
     /// A thread or the disk has stopped completing work.
     Stalled(Stall),
 }
@@ -96,7 +98,8 @@ impl Health {
         }
         let problem = find_problem(&server);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
-        let trouble = trouble(&server.data, &server.log).or_else(of_backup);
+        let of_save = || save_problem(&server).map(Trouble::Save);
+        let trouble = trouble(&server.data, &server.log).or_else(of_backup).or_else(of_save);
         Health { phase: Phase::Serving, trouble, problem }
     }
 
@@ -110,6 +113,7 @@ impl Health {
             Some(Trouble::Stalled(_)) => Ok("stalled; see /readyz"),
             // A restart would not help, and clients are served.
             Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
+            Some(Trouble::Save(_)) => Ok("serving; save failing"),
             _ => Ok(self.phase.word()),
         }
     }
@@ -183,6 +187,15 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
         _ if are_few => Some(format!("no leader of shards {}{advice}", leaderless.join(" "))),
         number => Some(format!("no leader of {number} shards{advice}")),
     }
+}
+
+/// Returns why the RDB file or the append-only files were not written, if their last save failed.
+pub(super) fn save_problem(server: &Server) -> Option<String> {
+    let of_rewrite = || {
+        let text = "save failing: append-only files not written; the log has the cause";
+        server.primary.rewrites.status().has_failed.then(|| text.to_owned())
+    };
+    server.checkpoints.failure().map(|why| format!("save failing: {why}")).or_else(of_rewrite)
 }
 
 pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {

@@ -42,7 +42,7 @@ use prometheus_client::registry::{Registry, Unit};
 pub(super) use shards::behind;
 
 use super::ServerSlot;
-use super::health::Health;
+use super::health::{Health, save_problem};
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::command::server::info;
@@ -76,6 +76,13 @@ impl Collector for Figures {
         of_log(&mut page, &server.log)?;
         let store = server.data.store_stats();
         of_store(&mut page, &store, &server.data, &server.checkpoints)?;
+        let help = "1 if the last save of the RDB file or of the append-only files has failed";
+        page.gauge(
+            "aryavarth_save_failed",
+            help,
+            None,
+            u64::from(save_problem(&server).is_some()),
+        )?;
         of_cache(&mut page, &store, &server.stats)?;
         of_clients(&mut page, &server)?;
         indexes::of_indexes(&mut page, &server)?;

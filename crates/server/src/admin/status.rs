@@ -41,6 +41,7 @@ fn trouble(trouble: &Trouble) -> Value {
         Trouble::DiskFull(detail) => ("disk-full", detail.clone()),
         Trouble::Fenced(detail) => ("fenced", detail.clone()),
         Trouble::Backup(detail) => ("backup", detail.clone()),
+        Trouble::Save(detail) => ("save", detail.clone()),
         Trouble::Stalled(stall) => ("stalled", stall.to_string()),
     };
     json!({ "kind": kind, "detail": detail })
@@ -70,6 +71,7 @@ fn server_object(server: &Server) -> Map<String, Value> {
         "addresses": server.instance.addresses(),
         "tls": certificates(&server.tls),
         "backup": config.backup_to.reveal().map(|_| backup(&server.backups, &server.config)),
+        "save_problem": super::health::save_problem(server),
         "store": store(&server.data, &server.checkpoints),
         "log": log(&server.log),
         "clients": clients(&server.data, &server.clients),

@@ -113,10 +113,13 @@ impl Watch {
             }
             (_, Some(Trouble::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
             (Some(Trouble::Backup(_)), _) => found.add(GOOD, format!("{name}: backup works again")),
+            (Some(Trouble::Save(_)), None) => found.add(GOOD, format!("{name}: save works again")),
+            // A failing backup hides whether saves still fail.
+            (Some(Trouble::Save(_)), Some(_)) => {}
             (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),
             (None, _) => {}
         }
-        if let Some(Trouble::Backup(why)) = &trouble {
+        if let Some(Trouble::Backup(why) | Trouble::Save(why)) = &trouble {
             found.add(WARN, format!("{name}: {why}"));
         }
         self.trouble = trouble;

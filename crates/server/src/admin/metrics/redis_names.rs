@@ -39,7 +39,14 @@ const GAUGES: &[(&str, &str)] = &[
     ("cluster_enabled", "redis_cluster_enabled"),
 ];
 
-/// The same for counters, without `_total`.
+/// Fields of `INFO` that are `ok` or `err`, and their metrics, which are 1 or 0.
+const STATUSES: &[(&str, &str)] = &[
+    ("rdb_last_bgsave_status", "redis_rdb_last_bgsave_status"),
+    ("aof_last_bgrewrite_status", "redis_aof_last_bgrewrite_status"),
+    ("aof_last_write_status", "redis_aof_last_write_status"),
+];
+
+/// Fields of `INFO` that are counters, and their metrics, without `_total`.
 const COUNTERS: &[(&str, &str)] = &[
     ("total_connections_received", "redis_connections_received"),
     ("rejected_connections", "redis_rejected_connections"),
@@ -85,6 +92,9 @@ pub(super) fn of_info(page: &mut Page<'_>, info: &str) -> fmt::Result {
     }
     for (field, name) in GAUGES {
         number(field).map_or(Ok(()), |value| page.gauge(name, HELP, None, value))?;
+    }
+    for (field, name) in STATUSES {
+        text(field).map_or(Ok(()), |it| page.gauge(name, HELP, None, u64::from(it == "ok")))?;
     }
     for (field, name) in COUNTERS {
         number(field).map_or(Ok(()), |value| page.counter(name, HELP, None, value))?;

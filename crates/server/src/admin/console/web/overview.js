@@ -27,8 +27,9 @@ const CHARTS = [
 function condition(status) {
   const state = status.cluster?.summary?.state;
   if (status.phase !== "serving") return badge(status.phase, "warn");
-  if (status.trouble?.kind === "backup" && state !== "down") return badge("not backed up", "warn");
-  if (status.trouble && status.trouble.kind !== "backup") return badge({ "disk-full": "disk full", stalled: "stalled" }[status.trouble.kind] ?? "read-only", "bad");
+  const warning = { backup: "not backed up", save: "save failing" }[status.trouble?.kind];
+  if (warning && state !== "down") return badge(warning, "warn");
+  if (status.trouble && !warning) return badge({ "disk-full": "disk full", stalled: "stalled" }[status.trouble.kind] ?? "read-only", "bad");
   if (status.cluster && state !== "ok") return state === "at-risk" ? badge("at risk", "warn") : badge("down", "bad");
   if (status.tls?.problems.some(({ expired }) => expired)) return badge("certificate expired", "bad");
   return badge("healthy", "good");
@@ -60,6 +61,8 @@ function keysOf(cluster) {
 function summary(status, nodes, cluster) {
   // The summary of a cluster includes the certificates of all its nodes.
   const problems = clusterProblems(status.cluster?.summary ?? status.tls);
+  // A full disk or a failing backup takes the place of a failing save in `trouble`.
+  if (status.save_problem && status.trouble?.kind !== "save") problems.unshift(h("li", null, status.save_problem));
   if (status.trouble) problems.unshift(h("li", null, status.trouble.detail));
   const role = status.cluster ? `Node ${status.cluster.node ?? "without a cluster"}` : "Single server";
   const { store, clients } = status;
