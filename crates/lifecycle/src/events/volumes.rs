@@ -73,6 +73,18 @@ pub fn lend_volume(world: &mut World<'_>, lines: &[String]) -> Result {
     world.compare("a Redis on our volume", &Endpoint::of(&peer))?;
     world.write_to(&Endpoint::of(&peer), &after)?;
     peer.stop()?;
+    start_on_other_files(world)
+}
+
+/// Starts the server after its files were replaced. First removes the stores that earlier loads have
+/// kept, because a start refuses to keep more than a few.
+fn start_on_other_files(world: &mut World<'_>) -> Result {
+    for entry in fs::read_dir(world.site.dir())? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("segments-before-redis-") {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
     world.site.start()
 }
 
@@ -107,5 +119,5 @@ pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     if append_only.exists() {
         fs::remove_dir_all(append_only)?;
     }
-    world.site.start()
+    start_on_other_files(world)
 }

@@ -430,6 +430,14 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
 }
 
 #[test]
+fn save_writes_the_rdb_file_of_a_node_without_save_points() {
+    let cluster = TestCluster::plan(3, None).with(REPLICATED).begun();
+    expect(&mut connect(&cluster, 0), &[("SET saved-key 1", "OK"), ("SAVE", "OK")]);
+    let files = (0..3).filter_map(|node| std::fs::read(cluster.store(node).join("dump.rdb")).ok());
+    assert_eq!(files.filter(|file| file.starts_with(b"REDIS")).count(), 1);
+}
+
+#[test]
 fn a_server_that_has_shared_its_directory_replicates_its_own_data() {
     let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
     for name in ["dump.rdb", "other.rdb"] {

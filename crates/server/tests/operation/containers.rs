@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually, poll};
 
+use super::failed_saves::write_megabytes;
 use super::index_limit::{is_refusal, write};
 use crate::small_disk::SmallDisk;
 
@@ -75,6 +76,18 @@ fn eight_million_short_items_fit_into_the_container() {
             Reply::Bulk(b"9999".to_vec())
         );
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_shutdown_saves_more_data_than_the_container_has_memory() {
+    let container = Container::new();
+    let server = container.start(&[]);
+    server.client().call(&[b"SAVE"]);
+    write_megabytes(&mut server.client(), "key", 100);
+    assert_eq!(server.terminate(), Some(0));
+    let saved = container.directory.path().join("dump.rdb").metadata().unwrap();
+    assert!(saved.len() > 100_000_000, "{}", saved.len());
 }
 
 #[test]

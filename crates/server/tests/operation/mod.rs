@@ -8,6 +8,7 @@ mod contained;
 mod containers;
 mod endless_scripts;
 mod eviction;
+mod failed_saves;
 mod file_names;
 mod followed;
 mod index_limit;

@@ -109,6 +109,48 @@ fn an_earlier_file_of_the_same_store_is_loaded_each_time() {
 }
 
 #[test]
+fn a_seed_that_is_copied_at_each_start_leaves_no_store_without_writes() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    for lines in [&[][..], &[NOSAVE], &["SAVE", NOSAVE], &[], &["SET own 1"], &[], &[]] {
+        fs::copy(fixture("dump.rdb"), path.join("dump.rdb")).unwrap();
+        let keys = serve(path, &[], lines);
+        assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
+    }
+    assert!(matches!(&earlier_stores(path)[..], [keys] if keys.contains("own")));
+    assert_eq!(files(&path.join("redis-originals")).len(), 1);
+}
+
+#[test]
+fn a_store_without_writes_is_kept_if_another_file_replaces_it() {
+    let directory = directory(DUMP);
+    let path = directory.path();
+    let seeded = serve(path, &[], &[]);
+    fs::write(path.join("dump.rdb"), backup()).unwrap();
+    assert_eq!(serve(path, &[], &[]), "backup");
+    assert_eq!(earlier_stores(path), [seeded]);
+}
+
+#[test]
+fn a_fourth_store_with_writes_is_replaced_only_if_the_operator_decides() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    let seed = backup();
+    let put_back = || fs::write(path.join("dump.rdb"), &seed).unwrap();
+    for _ in 0..4 {
+        put_back();
+        assert_eq!(serve(path, &[], &["SET own 1"]), "backup");
+    }
+    put_back();
+    assert_refused(path, as_redis(), &[], "rm -r '");
+    for _ in 0..2 {
+        assert_eq!(serve(path, &[&["keep-replaced-data", "no"]], &["SET other 1"]), "backup");
+        put_back();
+    }
+    assert_eq!(earlier_stores(path), ["backup own"; 3]);
+}
+
+#[test]
 fn a_file_that_is_put_back_beside_unsaved_writes_is_loaded_and_the_store_is_kept() {
     for (choice, keys) in ["a", "a b", "backup"].into_iter().enumerate() {
         let directory = directory(&[]);

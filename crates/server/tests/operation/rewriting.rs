@@ -132,6 +132,20 @@ fn shutdown_nosave_leaves_all_data_in_the_append_only_files() {
 }
 
 #[test]
+fn a_failed_rewrite_marks_the_base_of_an_earlier_one_as_outdated() {
+    let directory = directory(&[]);
+    let service = Service::start_with_redis_options(directory.path(), &[]);
+    let mut client = client(&service);
+    rewrite(&mut client, "BGREWRITEAOF");
+    fs::create_dir(directory.path().join("appendonlydir/appendonly.aof.tmp")).unwrap();
+    run(&mut client, &["SET a 1", "BGREWRITEAOF"]);
+    eventually("it fails", || info(&mut client, "aof_last_bgrewrite_status") == "err");
+    assert!(is_outdated(directory.path()));
+    assert!(super::admin::get(&service, "/metrics").1.contains("\naryavarth_save_failed 1\n"));
+    service.end().unwrap_err();
+}
+
+#[test]
 fn a_failed_rewrite_is_visible() {
     let directory = directory(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);

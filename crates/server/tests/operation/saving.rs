@@ -16,12 +16,12 @@ pub fn info(client: &mut Connection, name: &str) -> String {
     page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
 }
 
-fn has(file: &Path, text: &str) -> bool {
+pub fn has(file: &Path, text: &str) -> bool {
     fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
 }
 
 /// A file that a Redis wrote, after the server has replaced it.
-fn original(directory: &Path, name: &str) -> Vec<u8> {
+pub fn original(directory: &Path, name: &str) -> Vec<u8> {
     let folders = fs::read_dir(directory.join("redis-originals")).unwrap();
     folders.into_iter().find_map(|it| fs::read(it.unwrap().path().join(name)).ok()).unwrap()
 }

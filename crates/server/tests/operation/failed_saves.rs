@@ -1,0 +1,247 @@
+//! A save that is due either happens or fails visibly, and never leaves an outdated `dump.rdb`.
+
+use std::fs;
+use std::path::Path;
+
+use aryavarth_testkit::{Connection, TestServer, eventually};
+use redis::Commands;
+
+use super::admin::get;
+use super::old_data::{DUMP, client, directory, fixture};
+use super::put_back::serve;
+use super::saving::{has, info, original};
+use super::service::Service;
+use crate::small_disk::SmallDisk;
+
+/// Makes saves fail, by taking the name of their temporary file.
+fn block_saves(path: &Path) {
+    fs::create_dir(path.join("dump.rdb.tmp")).unwrap();
+}
+
+fn allow_saves(path: &Path) {
+    fs::remove_dir(path.join("dump.rdb.tmp")).unwrap();
+}
+
+#[track_caller]
+fn assert_set_aside(path: &Path) {
+    assert!(!path.join("dump.rdb").exists(), "the outdated file still has its name");
+    assert!(path.join("dump.rdb.outdated").is_file());
+}
+
+#[test]
+fn each_kind_of_failed_save_is_reported_and_sets_the_file_aside() {
+    for lines in [
+        &["SAVE"][..],
+        &["BGSAVE"],
+        &["FLUSHALL"],
+        &["MULTI", "FLUSHALL", "EXEC"],
+        &["CONFIG|SET|save|1 1"],
+    ] {
+        let directory = directory(&[]);
+        let path = directory.path();
+        let service = Service::start_with_redis_options(path, &[]);
+        let mut client = client(&service);
+        redis::pipe().set("old", 1).cmd("SAVE").set("new", 1).exec(&mut client).unwrap();
+        assert!(get(&service, "/metrics").1.contains("\naryavarth_save_failed 0\n"));
+        block_saves(path);
+        for line in lines {
+            let reply = redis::Cmd::new().arg(Vec::from_iter(line.split('|'))).exec(&mut client);
+            assert_eq!(reply.is_err(), *line == "SAVE", "{line}");
+        }
+        eventually("the save fails", || info(&mut client, "rdb_last_bgsave_status") == "err");
+        assert_set_aside(path);
+        assert!(info(&mut client, "aryavarth_save_problem").contains("dump.rdb.outdated"));
+        let metrics = get(&service, "/metrics").1;
+        assert!(metrics.contains("\naryavarth_save_failed 1\n"), "{lines:?}");
+        assert!(metrics.contains("\nredis_rdb_last_bgsave_status 0\n"), "{lines:?}");
+        assert!(get(&service, "/status").1.contains("save failing: "), "{lines:?}");
+        assert_eq!(get(&service, "/readyz").0, 200);
+        let () = client.set("later", 1).unwrap();
+        assert!(service.end().unwrap_err().to_string().contains("were not saved"), "{lines:?}");
+
+        allow_saves(path);
+        assert!(serve(path, &[], &[]).contains("later"), "{lines:?}");
+        assert!(has(&path.join("dump.rdb"), "later") && !path.join("dump.rdb.outdated").exists());
+    }
+}
+
+#[test]
+fn a_start_after_a_failed_shutdown_serves_the_store_and_saves_at_once() {
+    for is_list_outdated in [false, true] {
+        let directory = directory(DUMP);
+        let path = directory.path();
+        let start = || TestServer::new().set("dir", path.display()).start();
+        let server = start();
+        eventually("the load", || !server.client().ask(&["SET", "new", "1"]).unwrap().has_error());
+        let list = path.join("segments/known-files");
+        let known = fs::read(&list).unwrap();
+        block_saves(path);
+        assert_eq!(server.terminate(), Some(6));
+        assert_set_aside(path);
+        if is_list_outdated {
+            // As if the volume had been too full to update it.
+            fs::write(&list, known).unwrap();
+        }
+        let service = Service::start_with_redis_options(path, &[]);
+        assert_eq!(info(&mut client(&service), "rdb_last_bgsave_status"), "err");
+        service.end().unwrap_err();
+
+        allow_saves(path);
+        let server = start();
+        eventually("a save", || server.client().info("rdb_last_bgsave_status") == "ok");
+        assert!(has(&path.join("dump.rdb"), "new") && !path.join("dump.rdb.outdated").exists());
+        assert_eq!(original(path, "dump.rdb"), fs::read(fixture("dump.rdb")).unwrap());
+    }
+}
+
+#[test]
+fn a_backup_that_appears_after_a_failed_save_is_loaded_only_if_the_operator_confirms_it() {
+    for (removed, keys) in [("dump.rdb", "a b"), ("dump.rdb.outdated", "a")] {
+        let directory = directory(&[]);
+        let path = directory.path();
+        serve(path, &[], &["SET a 1"]);
+        let backup = fs::read(path.join("dump.rdb")).unwrap();
+        let service = Service::start_with_redis_options(path, &[]);
+        let () = client(&service).set("b", 1).unwrap();
+        block_saves(path);
+        service.end().unwrap_err();
+        allow_saves(path);
+        fs::write(path.join("dump.rdb"), backup).unwrap();
+        let refusal = Service::start_in(path).err().unwrap().to_string();
+        assert!(refusal.contains("the last save did not succeed"), "{refusal}");
+        fs::remove_file(path.join(removed)).unwrap();
+        assert_eq!(serve(path, &[], &[]), keys);
+    }
+}
+
+#[test]
+fn a_failed_save_leaves_a_file_that_is_current_or_the_only_copy() {
+    let keeps_nothing: &[&[&str]] = &[&["save", ""], &["appendonly", "no"]];
+    let directory = directory(DUMP);
+    let path = directory.path();
+    let service = Service::start_with_redis_options(path, keeps_nothing);
+    fs::create_dir(path.join(format!("dump.rdb.{}.tmp", info(&mut client(&service), "run_id"))))
+        .unwrap();
+    redis::pipe().set("new", 1).cmd("SAVE").exec(&mut client(&service)).unwrap_err();
+    service.end().unwrap();
+
+    block_saves(path);
+    let service = Service::start_with_redis_options(path, &[&["save", ""]]);
+    redis::cmd("SAVE").exec(&mut client(&service)).unwrap_err();
+    service.end().unwrap();
+    assert_eq!(fs::read(path.join("dump.rdb")).unwrap(), fs::read(fixture("dump.rdb")).unwrap());
+}
+
+#[test]
+fn a_forced_shutdown_reports_its_failed_save() {
+    let directory = directory(&[]);
+    let service = Service::start_in(directory.path()).unwrap();
+    block_saves(directory.path());
+    redis::cmd("SHUTDOWN").arg(&["SAVE", "FORCE"]).exec(&mut client(&service)).unwrap_err();
+    service.end().unwrap_err();
+}
+
+#[test]
+fn the_file_is_current_when_shutdown_returns() {
+    let directory = directory(&[]);
+    let service = Service::start_with_redis_options(directory.path(), &[]);
+    let mut client = client(&service);
+    redis::pipe().cmd("SAVE").set("last-write", 1).exec(&mut client).unwrap();
+    redis::cmd("SHUTDOWN").exec(&mut client).unwrap_err();
+    assert!(has(&directory.path().join("dump.rdb"), "last-write"));
+}
+
+#[test]
+fn a_replica_saves_the_data_that_has_replaced_its_own() {
+    let primary = Service::start(&[]);
+    let () = client(&primary).set("of-the-primary", 1).unwrap();
+    let directory = directory(&[]);
+    let replica = Service::start_with_redis_options(directory.path(), &[]);
+    let mut pipeline = redis::pipe();
+    pipeline.set("own", 1).cmd("SAVE").cmd("REPLICAOF").arg("127.0.0.1").arg(primary.port);
+    pipeline.exec(&mut client(&replica)).unwrap();
+    eventually("a save", || has(&directory.path().join("dump.rdb"), "of-the-primary"));
+}
+
+/// Writes keys with 100 kB each, which do not compress.
+pub fn write_megabytes(client: &mut Connection, prefix: &str, megabytes: usize) {
+    let mut state = 1_u64;
+    for number in 0..10 * megabytes {
+        let next = |_| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 56) as u8
+        };
+        let value: Vec<u8> = (0..100_000).map(next).collect();
+        client.call(&[b"SET", format!("{prefix}:{number}").as_bytes(), &value]);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn saves_continue_while_the_volume_has_room_for_one_file_and_never_fill_it() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    let _disk = SmallDisk::mount(path, 100);
+    let server = TestServer::new().set("dir", path.display()).set("save", "3600 1").start();
+    let mut client = server.client();
+    write_megabytes(&mut client, "first", 38);
+    for key in ["round-1", "round-2", "round-3"] {
+        client.call(&[b"SET", key.as_bytes(), b"1"]);
+        client.call(&[b"SAVE"]);
+        assert!(has(&path.join("dump.rdb"), key));
+    }
+    write_megabytes(&mut client, "second", 14);
+    assert!(client.ask(&["SAVE"]).unwrap().has_error());
+    assert_set_aside(path);
+    write_megabytes(&mut client, "third", 1);
+    assert_eq!(server.terminate(), Some(6));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    let disk = SmallDisk::mount(path, 64);
+    let service = Service::start_with_redis_options(path, &[&["appendonly", "yes"]]);
+    let mut connection = client(&service);
+    redis::pipe().cmd("SAVE").cmd("BGREWRITEAOF").exec(&mut connection).unwrap();
+    eventually("the rewrite", || info(&mut connection, "aof_rewrite_in_progress") == "0");
+    let () = connection.set("new", 1).unwrap();
+    disk.fill();
+    service.end().unwrap_err();
+    assert_set_aside(path);
+    // The shutdown may free enough space for a small base.
+    let in_folder = |name| path.join("appendonlydir").join(name);
+    assert!(
+        has(&in_folder("appendonly.aof.manifest"), "OUTDATED")
+            || has(&in_folder("appendonly.aof.2.base.rdb"), "new")
+    );
+    disk.free();
+    assert_eq!(serve(path, &[&["appendonly", "yes"]], &[]), "new");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_first_load_warns_of_a_volume_that_is_too_small_and_its_advice_works() {
+    let source = TestServer::new().start();
+    write_megabytes(&mut source.client(), "key", 37);
+    source.client().call(&[b"SAVE"]);
+    let directory = directory(&[]);
+    let path = directory.path();
+    let _disk = SmallDisk::mount(path, 100);
+    for keeps in ["yes", "no"] {
+        fs::copy(source.store().join("dump.rdb"), path.join("dump.rdb")).unwrap();
+        let server = TestServer::new().set("dir", path.display()).set("save", "");
+        let server = server.set("keep-replaced-data", keeps).start();
+        let mut client = server.client();
+        eventually("the load", || !client.ask(&["SET", "new", "1"]).unwrap().has_error());
+        assert_eq!(client.ask(&["SAVE"]).unwrap().has_error(), keeps == "yes");
+        let is_warned = || server.log().text().contains("volume is too small to save");
+        eventually("a warning only if the save fails", || is_warned() == (keeps == "yes"));
+        server.kill();
+        if keeps == "yes" {
+            fs::remove_file(path.join("dump.rdb.outdated")).unwrap();
+        }
+    }
+}
