@@ -43,6 +43,7 @@ mod scripting;
 mod search;
 mod sentinel;
 pub mod server;
+mod shutdown_clients;
 #[cfg(feature = "simulated-cluster")]
 #[doc(hidden)]
 pub mod simulation;

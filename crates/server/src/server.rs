@@ -59,6 +59,7 @@ use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::{LinkState, Replica};
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
+use crate::shutdown_clients::ShutdownClients;
 use crate::stop;
 use crate::transient::{Place, Transience, TransientDisk};
 
@@ -115,6 +116,7 @@ pub struct Server {
     pub(crate) consumers: Consumers,
     /// Checkpoints by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
+    pub(crate) shutdown_clients: ShutdownClients,
     pub workers: Arc<Workers>,
     /// Decides whether the threads and the disk complete their work.
     pub(crate) watchdog: Arc<Watchdog>,

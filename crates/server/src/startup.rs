@@ -86,6 +86,7 @@ impl Running {
     /// # Errors
     /// [`Error::Store`] if the last writes may not be durable.
     pub fn wait(self) -> Result<()> {
+        let _waiting_clients = self.server.shutdown_clients.hold();
         self.server.data.shutdown().wait();
         notify(Progress::Stopping);
         tracing::info!("stopping: finishing accepted requests");

@@ -381,6 +381,14 @@ pub fn end_handover(directory: &Path) -> io::Result<()> {
 /// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong enough
 /// to decide that a second copy of the data may be removed.
 pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
+    digest_while(files, || Ok(()))
+}
+
+/// Computes a [`digest`], but calls `proceed` after each mebibyte, and stops when it fails.
+pub fn digest_while(
+    files: &[impl AsRef<Path>],
+    proceed: impl Fn() -> io::Result<()>,
+) -> io::Result<String> {
     let mut hash = Xxh3::new();
     for path in files {
         let file = File::open(path)?;
@@ -390,6 +398,7 @@ pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
             hash.update(bytes);
             let length = bytes.len();
             reader.consume(length);
+            proceed()?;
         }
     }
     Ok(format!("{:032x}", hash.digest128()))

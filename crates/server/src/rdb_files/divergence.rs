@@ -13,12 +13,15 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
 use aryavarth_cluster::{DataDir, is_being_replaced};
-use aryavarth_exit::known_files::{KnownFiles, LIST, Relation, digest, end_handover, fingerprint};
+use aryavarth_exit::known_files::{
+    KnownFiles, LIST, Origin, Relation, digest, end_handover, fingerprint,
+};
 use aryavarth_exit::rdb_header::Header;
 use aryavarth_settings::{Config, Sources, Switch};
 
 use super::append_only::AppendOnly;
 use super::found::{Choice, MARK, files_to_load};
+use super::load::check_readable;
 use super::names::NODE_FILE;
 use super::outdated::outdated_path;
 use super::own_files::{self, files_with_data, handed_over};
@@ -108,16 +111,7 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
             Ok(Fate::Served)
         }
         // The folder of a converted KVS1 store may also have the logs of other programs.
-        Verdict::Load if instances::can_move(folder) => {
-            if inspection.has_no_own_data()? {
-                return Ok(Fate::Discarded);
-            }
-            check_last_save(config, &paths)?;
-            if config.keep_replaced_data == Switch::No {
-                return Ok(Fate::Discarded);
-            }
-            earlier_store::check_limit(&config.dir).map(|()| Fate::Kept)
-        }
+        Verdict::Load if instances::can_move(folder) => inspection.fate_of_replaced(files, &paths),
         _ => Err(io::Error::other(refusal(files, role, &names, folder))),
     }
 }
@@ -239,7 +233,7 @@ impl Inspection<'_> {
             return Ok((if is_all { Files::Removed } else { Files::PartlyRemoved }, vec![removed]));
         }
         // After a crash, the manifest is marked as outdated, and a load would read nothing.
-        let loaded = files_to_load(config, self.sources, &config.dir).unwrap_or_default();
+        let loaded = self.files_to_load();
         let is_loaded = changed.iter().any(|file| loaded.contains(file));
         let is_harmless = state <= Files::Rewritten && self.role == Role::Node
             || state <= Files::EarlierState && self.known.is_empty();
@@ -290,18 +284,47 @@ impl Inspection<'_> {
         })
     }
 
+    /// Decides what becomes of the store now that the `changed` files are to replace it.
+    fn fate_of_replaced(&mut self, state: Files, changed: &[PathBuf]) -> io::Result<Fate> {
+        if self.has_no_own_data()? {
+            return Ok(Fate::Discarded);
+        }
+        let config = self.config;
+        let files = self.files_to_load();
+        let keeps_nothing = config.keep_replaced_data == Switch::No;
+        let is_seed = keeps_nothing && self.are_files_origin();
+        if !is_seed {
+            check_last_save(config, changed)?;
+        }
+        // A file that was only written again may be an accident, such as `touch`.
+        if is_seed || keeps_nothing && state != Files::Rewritten {
+            check_readable(config, &files).map_err(io::Error::other)?;
+            return Ok(Fate::Discarded);
+        }
+        // The store is not smaller than an RDB file, but may be much smaller than append-only files.
+        let dump = dump_path(config);
+        let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
+        earlier_store::check_room(&config.dir, needed).map(|()| Fate::Kept)
+    }
+
+    fn files_to_load(&self) -> Vec<PathBuf> {
+        files_to_load(self.config, self.sources, &self.config.dir).unwrap_or_default()
+    }
+
+    /// Whether the present files have the content of those from which the store was created.
+    fn are_files_origin(&self) -> bool {
+        let is_same = |origin: &Origin| {
+            digest(&self.files_to_load()).is_ok_and(|content| content == origin.digest)
+        };
+        self.known.origin().is_some_and(is_same)
+    }
+
     /// Whether the store is empty, or was loaded from files with the content of the present ones and
     /// has not been written since. An entry point that copies the same file at each start leaves it so.
     fn has_no_own_data(&mut self) -> io::Result<bool> {
         let Some(facts) = self.facts()? else { return Ok(false) };
-        if facts.is_empty {
-            return Ok(true);
-        }
-        let Some(origin) = self.known.origin().filter(|it| it.sequence == facts.last.0) else {
-            return Ok(false);
-        };
-        let files = files_to_load(self.config, self.sources, &self.config.dir).unwrap_or_default();
-        Ok(digest(&files).is_ok_and(|content| content == origin.digest))
+        let is_unchanged = self.known.origin().is_some_and(|it| it.sequence == facts.last.0);
+        Ok(facts.is_empty || is_unchanged && self.are_files_origin())
     }
 
     /// `None` if the store waits for its turn, or is unreadable, which is a usual reason to put a

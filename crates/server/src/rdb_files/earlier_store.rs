@@ -10,7 +10,7 @@
 //! The name of the folder is the only state, so the next start can finish each step.
 //!
 //! A kept store may have the only copy of some writes, so the server never removes it. Instead, it
-//! refuses to replace another store once there are [`MAX_KEPT`], as they would fill the volume.
+//! refuses to replace another store once there are [`MAX_KEPT`], or if the volume has no room.
 
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these folders")]
 
@@ -23,7 +23,7 @@ use aryavarth_cluster::clock;
 use aryavarth_exit::known_files::end_handover;
 
 use super::found::{MARK, Mark, sync_directory};
-use super::instances;
+use super::{instances, space};
 
 pub(super) const DURING_LOAD: &str = "segments-during-load";
 pub(super) const DISCARDED: &str = "segments-discarded";
@@ -45,20 +45,30 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Fails with the ways out if no further store may be kept.
-pub(super) fn check_limit(directory: &Path) -> io::Result<()> {
+/// Fails with the ways out if no further store may be kept, or if a load that needs at least `needed`
+/// bytes cannot fit beside the present store.
+pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
-    if kept.len() < MAX_KEPT {
+    let free = space::free_space(directory);
+    let (problem, surplus) = if needed > free {
+        let (needed, free) = (space::mebibytes(needed), space::mebibytes(free));
+        (format!("loading them needs at least {needed}, while the volume has {free} free"), 1)
+    } else if kept.len() >= MAX_KEPT {
+        (format!("{} earlier stores are kept already", kept.len()), kept.len() + 1 - MAX_KEPT)
+    } else {
         return Ok(());
-    }
-    let oldest = kept[..=kept.len() - MAX_KEPT].iter().map(|it| format!("'{}'", it.display()));
+    };
+    let oldest: Vec<String> =
+        kept.iter().take(surplus).map(|folder| format!("'{}'", folder.display())).collect();
+    let remedy = match oldest.is_empty() {
+        true => "enlarge the volume".to_owned(),
+        false => format!("remove the oldest kept store: rm -r {}", oldest.join(" ")),
+    };
     Err(io::Error::other(format!(
-        "the files of Redis were replaced or removed again, and {} earlier stores are kept already. \
-         Each may have writes that exist nowhere else, so nothing was changed. To go on, remove the \
-         oldest: rm -r {}. If the data is meant to be replaced at each start, set the variable \
-         ARYAVARTH_KEEP_REPLACED_DATA=no",
-        kept.len(),
-        oldest.collect::<Vec<_>>().join(" ")
+        "the files of Redis were replaced or removed, but {problem}. The store may have writes that \
+         exist nowhere else, so nothing was changed. To keep it and go on, {remedy}. To remove it \
+         instead, as when the data is meant to be replaced at each start, set the variable \
+         ARYAVARTH_KEEP_REPLACED_DATA=no"
     )))
 }
 

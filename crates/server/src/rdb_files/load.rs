@@ -14,17 +14,17 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_cluster::clock;
-use aryavarth_exit::known_files::{Origin, digest};
+use aryavarth_exit::known_files::{Origin, digest_while};
 use aryavarth_os::process::usable_memory;
 use aryavarth_resp::cmd;
-use aryavarth_settings::Switch;
+use aryavarth_settings::{Config, Switch};
 use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::{Item, RdbError, RdbReader, is_rdb_file};
 
 use super::applier::{Applier, cause_of, commands_for, spools_in};
 use super::found::Found;
 use super::indexes::{Flushes, drop_indexes_but};
-use super::save::dump_path;
+use super::save::{check_running, dump_path};
 use super::{own_files, space};
 use crate::server::Server;
 
@@ -95,7 +95,7 @@ fn after_refusal(error: &str) -> &'static str {
 /// [`LoadError`]. The server must stop then.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
     // If a file cannot be read, the load says why.
-    let content = digest(&found.files).ok();
+    let content = digest_while(&found.files, || check_running(&server.data)).ok();
     read_files(server, &found.files)?;
     server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
     let config = server.config.current();
@@ -117,6 +117,33 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     own_files::take_over(&config, server.config.sources());
     space::warn_if_short(&config, &server.data.store_stats());
     server.loading.end();
+    Ok(())
+}
+
+/// Reads the RDB parts of these files to their end, without storing anything. A store must not be
+/// removed for a file that is truncated or corrupt.
+pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), LoadError> {
+    for path in files {
+        let file = File::open(path).map_err(|source| wrong(path, source))?;
+        let mut file = BufReader::with_capacity(1 << 20, file);
+        let is_rdb = is_rdb_file(file.fill_buf().map_err(|source| wrong(path, source))?);
+        if !is_rdb && *path != dump_path(config) {
+            continue;
+        }
+        let failed = |error| LoadError::Rdb { path: path.clone(), error };
+        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+            .map_err(failed)?
+            .within(memory_for_input())
+            .in_pieces(spools_in(config.dir.clone()));
+        loop {
+            match reader.read() {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(RdbError::Checksum { .. }) if config.skip_unreadable == Switch::Yes => break,
+                Err(error) => return Err(failed(error)),
+            }
+        }
+    }
     Ok(())
 }
 

@@ -20,10 +20,11 @@
 )]
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use aryavarth::Sequence;
 use aryavarth_exit::known_files::KnownFiles;
 use aryavarth_exit::rdb_header::Header;
 use aryavarth_os::files::create_private;
@@ -32,6 +33,16 @@ use aryavarth_settings::{Config, Switch};
 use super::found::sync_directory;
 use super::own_files;
 use super::save::dump_path;
+
+/// The start of the note that takes the place of a file whose space was needed.
+const PLACEHOLDER: &str = "The previous RDB file was removed to make room for the next one.\n";
+
+/// Whether `file` is only the note that [`PreviousFile::reclaim`] leaves.
+pub(super) fn is_placeholder(file: &Path) -> bool {
+    let mut start = [0; PLACEHOLDER.len()];
+    let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0));
+    read.is_ok() && start == PLACEHOLDER.as_bytes()
+}
 
 /// Returns the path that the RDB file has once it is outdated.
 pub(super) fn outdated_path(config: &Config) -> PathBuf {
@@ -63,7 +74,8 @@ impl<'c> PreviousFile<'c> {
             return Ok(());
         }
         self.remove_outdated()?;
-        // Under the new name, this file would look like any other that the store has saved.
+        // An operator may have put an earlier file of this store here. It is kept now, because under
+        // the outdated name it would be taken for the last save, and removed.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
             own_files::keep(self.config, std::slice::from_ref(&self.in_place))?;
         }
@@ -88,12 +100,14 @@ impl<'c> PreviousFile<'c> {
         Ok(())
     }
 
-    /// Frees the space of the file. An empty one stays under the outdated name, so that a start after
-    /// a crash still knows why the RDB file is missing.
+    /// Frees the space of the file. A short note takes the outdated name, so that a start after a crash
+    /// still knows why the RDB file is missing, and whether the files came from Redis or from Valkey.
     pub fn reclaim(&self) -> io::Result<()> {
+        let lineage = own_files::lineage(self.config);
+        let (name, mark) = Header { lineage, ..Header::new(self.store_id, Sequence(0)) }.setting();
         self.set_aside()?;
         self.remove_outdated()?;
-        create_private(&self.outdated).map(drop)
+        writeln!(create_private(&self.outdated)?, "{PLACEHOLDER}{name} {mark}")
     }
 
     /// Returns the number of bytes that [`reclaim`](PreviousFile::reclaim) would free.

@@ -24,7 +24,7 @@ use aryavarth_values::rdb::Format;
 
 use super::dump::Dump;
 use super::dump::Survey;
-use super::outdated::{PreviousFile, outdated_path};
+use super::outdated::{PreviousFile, is_placeholder, outdated_path};
 use super::own_files;
 use super::space::{self, BoundedFile};
 use crate::server::Server;
@@ -56,18 +56,27 @@ struct SaveError {
 /// [`Checkpoints::begin`](crate::rdb_files::state::Checkpoints::begin).
 ///
 /// # Errors
-/// Why one of them is missing. The log and `INFO` show that, too.
+/// Why the RDB file is missing, or the checkpoint on a server that writes no such file. The log and `INFO` show that, too.
 pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     server.checkpoints.clear_request();
-    let outcome = server.data.checkpoint().map_err(CommandError::from);
-    match outcome.and_then(|()| replace_file(server, at_shutdown)) {
+    let outcome = match server.data.checkpoint() {
+        // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
+        checkpoint if server.checkpoints.writes_files() => {
+            if let Err(error) = checkpoint {
+                tracing::warn!(%error, "checkpoint failed: the next start will take longer");
+            }
+            replace_file(server, at_shutdown)
+        }
+        checkpoint => checkpoint.map_err(CommandError::from),
+    };
+    match outcome {
         Ok(()) => {
             server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed);
             server.checkpoints.end(Ok(()));
             Ok(())
         }
         Err(error) => {
-            // A shutdown decides itself whether the file is written, as `NOSAVE` leaves it alone.
+            // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename it.
             let is_aborted =
                 at_shutdown == AtShutdown::Abort && server.data.shutdown().is_requested();
             let error = if is_aborted { error } else { after_failure(server, error) };
@@ -86,7 +95,7 @@ fn after_failure(server: &Server, error: CommandError) -> CommandError {
     }
     let outdated = outdated_path(&config);
     let fate = match set_aside_if_outdated(server) {
-        Ok(()) if !outdated.metadata().is_ok_and(|file| file.len() > 0) => return error,
+        Ok(()) if !outdated.is_file() || is_placeholder(&outdated) => return error,
         Ok(()) => format!("the previous file is now {}", outdated.display()),
         Err(why) => format!("the previous file is outdated, and cannot be renamed: {why}"),
     };
@@ -122,9 +131,6 @@ pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
 }
 
 fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
-    if !server.checkpoints.writes_files() {
-        return Ok(());
-    }
     let config = server.config.current();
     let path = dump_path(&config);
     let unfinished = unfinished_path(server, &config);

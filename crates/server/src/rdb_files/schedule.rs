@@ -41,7 +41,6 @@ const TICK: Duration = Duration::from_millis(250);
 /// a lasting failure does not keep the disk busy.
 const RETRY_FACTOR: u32 = 10;
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Files that were removed or written again so long before a crash are no request to go back to them.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -126,7 +125,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
             {
                 let ended = clock::monotonic();
                 let delay = ended.saturating_sub(began) * RETRY_FACTOR;
-                retry_at = ended + delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+                retry_at = ended + delay.max(MIN_RETRY_DELAY);
             }
         }
     })
@@ -189,25 +188,6 @@ pub(crate) fn after_flush(server: &Server) {
     {
         server.checkpoints.begin_next();
         // The keys are removed either way. The log and `INFO` show a failure.
-        let _ = save(server, AtShutdown::Abort);
-    }
-}
-
-/// Whether a shutdown without `SAVE` or `NOSAVE` may write the RDB file. This reads no file.
-pub(crate) fn may_save_at_shutdown(server: &Server) -> bool {
-    let checkpoints = &server.checkpoints;
-    let config = server.config.current();
-    let has_saved = checkpoints.count() > 0 || !checkpoints.last_succeeded();
-    checkpoints.writes_files()
-        && (!config.save.is_empty() || config.given_save().is_none() && has_saved)
-}
-
-/// Saves before the connection of a `SHUTDOWN` is closed, because a script may copy the file as soon
-/// as that command returns. [`at_shutdown`] saves again only if clients write meanwhile, or this fails.
-pub(crate) fn before_shutdown(server: &Server) {
-    if !server.loading.is_active() && !is_file_current(server, &server.config.current()) {
-        server.checkpoints.begin_next();
-        // The server stops either way, and its exit code reports a lasting failure.
         let _ = save(server, AtShutdown::Abort);
     }
 }

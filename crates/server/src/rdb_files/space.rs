@@ -57,7 +57,8 @@ pub(super) fn no_room(needed: u64, free: u64) -> io::Error {
     io::Error::new(ErrorKind::StorageFull, text)
 }
 
-fn mebibytes(bytes: u64) -> String {
+/// Formats a size for a message.
+pub(super) fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / MIB as f64)
 }
 
@@ -74,8 +75,8 @@ pub(super) fn warn_if_short(config: &Config, stats: &Stats) {
         Switch::Yes => (
             for_save,
             for_save + stats.log_bytes,
-            ", or set `keep-replaced-data no`, so that a save or a load may first remove the data \
-             that it replaces",
+            ", or set `keep-replaced-data no`, with which a save deletes the loaded file, and a \
+             backup that is put back deletes the store, as in Redis",
         ),
         Switch::No => {
             let rest = for_save.saturating_sub(loaded.metadata().map_or(0, |file| file.len()));

@@ -137,6 +137,7 @@ pub(crate) fn build(
         backups: BackupProgress::default(),
         consumers: Consumers::default(),
         checkpoints: Checkpoints::new(),
+        shutdown_clients: Default::default(),
         workers,
         watchdog: Arc::new(watchdog),
         shutdown_reason: OnceLock::new(),

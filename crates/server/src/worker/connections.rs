@@ -290,12 +290,14 @@ impl Connections {
         // This also ends a job that runs for the client.
         connection.client().mark_killed();
         self.tokens.remove(&connection.client().id());
-        connection.socket.close();
         self.server.leave(&mut connection.session);
         self.server.clients.remove(connection.client().id());
         self.server.data.memory().change(connection.counted, 0);
         // Lists of the worker may still contain the token.
         self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+        let client = connection.client().id();
+        let is_stopping = self.server.data.shutdown().is_requested();
+        self.server.shutdown_clients.close_or_hold(client, connection.socket, is_stopping);
     }
 }
 

@@ -8,7 +8,7 @@ use redis::Commands;
 
 use super::admin::get;
 use super::old_data::{DUMP, client, directory, fixture};
-use super::put_back::serve;
+use super::put_back::{as_redis, serve};
 use super::saving::{has, info, original};
 use super::service::Service;
 use crate::small_disk::SmallDisk;
@@ -142,13 +142,27 @@ fn a_forced_shutdown_reports_its_failed_save() {
 }
 
 #[test]
-fn the_file_is_current_when_shutdown_returns() {
-    let directory = directory(&[]);
-    let service = Service::start_with_redis_options(directory.path(), &[]);
-    let mut client = client(&service);
-    redis::pipe().cmd("SAVE").set("last-write", 1).exec(&mut client).unwrap();
-    redis::cmd("SHUTDOWN").exec(&mut client).unwrap_err();
-    assert!(has(&directory.path().join("dump.rdb"), "last-write"));
+fn the_file_has_all_acknowledged_writes_when_shutdown_returns() {
+    for request in [&["SHUTDOWN"][..], &["SHUTDOWN", "SAVE"]] {
+        let mut server = TestServer::new().set("save", "3600 1").start();
+        let mut writer = server.client();
+        let mut client = server.client();
+        client.call(&[b"SAVE"]);
+        writer.call(&[b"SET", b"key", b"write-0"]);
+        let writes = std::thread::spawn(move || {
+            let is_acknowledged = |number: &u64| {
+                let reply = writer.ask(&["SET", "key", &format!("write-{number}")]);
+                reply.is_ok_and(|reply| !reply.has_error())
+            };
+            (1..u64::MAX).take_while(is_acknowledged).last().unwrap_or(0)
+        });
+        client.ask(request).unwrap_err();
+        let saved = fs::read(server.store().join("dump.rdb")).unwrap();
+        let saved = String::from_utf8_lossy(&saved);
+        let last = writes.join().unwrap();
+        assert!([last, last + 1].iter().any(|it| saved.contains(&format!("write-{it}"))));
+        assert_eq!(server.await_end(), Some(0));
+    }
 }
 
 #[test]
@@ -219,6 +233,25 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     );
     disk.free();
     assert_eq!(serve(path, &[&["appendonly", "yes"]], &[]), "new");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_seed_that_does_not_fit_beside_the_kept_stores_is_refused_before_its_load() {
+    let source = TestServer::new().start();
+    write_megabytes(&mut source.client(), "key", 10);
+    source.client().call(&[b"SAVE"]);
+    let directory = directory(&[]);
+    let path = directory.path();
+    let _disk = SmallDisk::mount(path, 38);
+    let copy_seed = || fs::copy(source.store().join("dump.rdb"), path.join("dump.rdb")).unwrap();
+    for _ in 0..2 {
+        copy_seed();
+        serve(path, &[], &["SET own 1", "SHUTDOWN NOSAVE"]);
+    }
+    copy_seed();
+    let refusal = Service::open_in(path, as_redis(), &[]).err().unwrap().to_string();
+    assert!(refusal.contains("needs at least") && refusal.contains("rm -r '"), "{refusal}");
 }
 
 #[test]

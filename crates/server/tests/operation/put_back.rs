@@ -57,7 +57,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn as_redis() -> Sources {
+pub fn as_redis() -> Sources {
     Sources { redis: Some(RedisArguments::default()), ..Sources::default() }
 }
 
@@ -148,6 +148,20 @@ fn a_fourth_store_with_writes_is_replaced_only_if_the_operator_decides() {
         put_back();
     }
     assert_eq!(earlier_stores(path), ["backup own"; 3]);
+}
+
+#[test]
+fn a_store_is_never_removed_for_a_truncated_file_or_for_its_own_last_save() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    let file = path.join("dump.rdb");
+    serve(path, &[], &["SET a 1", "SAVE", "SET b 1", NOSAVE]);
+    fs::write(&file, fs::read(&file).unwrap()).unwrap();
+    assert_eq!(serve(path, &[&["keep-replaced-data", "no"]], &["SET c 1"]), "a");
+    assert_eq!(earlier_stores(path), ["a b"]);
+    let backup = backup();
+    fs::write(&file, &backup[..backup.len() - 12]).unwrap();
+    assert_refused(path, as_redis(), &[("keep-replaced-data", "no")], "cannot load");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::proxy::replicated::Replicated;
 use crate::psync::primary::farewell;
 use crate::psync::primary::rewrite;
 use crate::rdb_files::state::Busy;
-use crate::rdb_files::{self, AtShutdown, names, schedule};
+use crate::rdb_files::{self, AtShutdown, names};
 use crate::run::ServerContext;
 use crate::stop;
 
@@ -211,8 +211,8 @@ fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
 /// decide on the RDB file in place of the option `save`. `NOW` does not wait for replicas, and `ABORT` ends that wait.
 ///
-/// The connection is closed after the transfer of the node's leaderships, so the client's next command
-/// reaches the new leader.
+/// The connection is closed after the final save, and after the transfer of the node's leaderships, so
+/// that the client's next command reaches the new leader.
 fn shutdown(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -234,23 +234,21 @@ fn shutdown(
     };
     let flags = args.iter().skip(1).map(flag).collect::<Option<Vec<_>>>();
     let flags = flags.and_then(ShutdownFlags::new).ok_or(CommandError::Syntax)?;
-    // A save would wait for a long script, which only the shutdown ends.
-    let saves_by_default = !flags.has(ShutdownFlag::Save)
-        && !flags.has(ShutdownFlag::NoSave)
-        && schedule::may_save_at_shutdown(cx.server())
-        && cx.server().scripting.running.oldest().is_none();
+    // The client of a node that writes no file need not wait, as other nodes serve it.
+    let server = cx.server();
+    let has_save_points = !server.config.current().save.is_empty();
+    if server.cluster.is_none() || has_save_points || flags.has(ShutdownFlag::Save) {
+        server.shutdown_clients.add(cx.session.client().id());
+    }
     if stop::waits(cx.server(), &flags) {
         // The connection stays open after `SHUTDOWN ABORT`.
         let client = Arc::clone(cx.session.client());
         return cx.offload(reply, move |server, _| {
-            if saves_by_default {
-                schedule::before_shutdown(server);
-            }
             stop::run(server, &flags).map(|()| server.workers.kill(&client))
         });
     }
     cx.session.close();
-    let saves = flags.has(ShutdownFlag::Save) || saves_by_default;
+    let saves = flags.has(ShutdownFlag::Save);
     if !saves {
         stop::conclude(cx.server(), &flags, None)?;
         if cx.server().cluster.is_none() {
@@ -258,9 +256,6 @@ fn shutdown(
         }
     }
     cx.offload(reply, move |server, _| {
-        if saves_by_default {
-            schedule::before_shutdown(server);
-        }
         if saves {
             stop::conclude(server, &flags, None)?;
         }

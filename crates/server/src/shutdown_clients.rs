@@ -1,0 +1,60 @@
+//! Keeps the connections that have sent `SHUTDOWN` open until the shutdown is complete.
+//!
+//! `SHUTDOWN` has no reply, so its client waits for the end of the connection. Redis has written its RDB
+//! file by then, and scripts rely on that when they copy the file or start another server next. Here the
+//! final save runs after the workers have closed all connections, so they leave these sockets behind.
+
+use std::collections::HashSet;
+
+use aryavarth_connections::clients::ClientId;
+use aryavarth_connections::net::socket::Socket;
+use parking_lot::Mutex;
+
+/// The clients that wait for the end of the shutdown.
+#[derive(Default)]
+pub(crate) struct ShutdownClients(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The connected clients that have sent `SHUTDOWN`.
+    requested: HashSet<ClientId>,
+    /// `None` unless a [`Release`] exists, because nothing would close the sockets otherwise.
+    held: Option<Vec<Socket>>,
+}
+
+/// Closes the held sockets when it is dropped.
+pub(crate) struct Release<'c>(&'c ShutdownClients);
+
+impl ShutdownClients {
+    /// Allows sockets to be held until the result is dropped.
+    pub fn hold(&self) -> Release<'_> {
+        self.0.lock().held = Some(Vec::new());
+        Release(self)
+    }
+
+    /// Notes that a client has sent `SHUTDOWN`.
+    pub fn add(&self, client: ClientId) {
+        self.0.lock().requested.insert(client);
+    }
+
+    /// Closes the socket of a connection that has ended, unless its client waits for the shutdown.
+    pub fn close_or_hold(&self, client: ClientId, mut socket: Socket, is_stopping: bool) {
+        let mut state = self.0.lock();
+        let waits = state.requested.remove(&client) && is_stopping;
+        let is_direct = matches!(socket, Socket::Tcp(_) | Socket::Unix(_) | Socket::Tls(_));
+        match &mut state.held {
+            Some(held) if waits && is_direct => held.push(socket),
+            _ => {
+                drop(state);
+                socket.close();
+            }
+        }
+    }
+}
+
+impl Drop for Release<'_> {
+    fn drop(&mut self) {
+        let held = self.0.0.lock().held.take();
+        held.into_iter().flatten().for_each(|mut socket| socket.close());
+    }
+}
