@@ -211,6 +211,12 @@ pub const INDEX_FULL: CommandError = CommandError::text(
      Delete some, lower changes-keep, or give the server more memory.",
 );
 
+/// The reply of a command that stores something while the files of the store fill the memory.
+pub const FILES_FILL_MEMORY: CommandError = CommandError::text(
+    "OOM command not allowed when used memory > the memory of the server: its files are in memory. \
+     Delete keys, or give the server more memory or a disk with free space.",
+);
+
 /// The reply to a command that would copy too much.
 pub const NO_MEMORY: CommandError = CommandError::limit(NO_MEMORY_TEXT);
 pub const NO_MEMORY_TEXT: &str =

@@ -16,8 +16,10 @@ use aryavarth_resp::{Budget, Reply};
 /// whose clients use all their memory.
 const FREE: usize = 1 << 20;
 
-/// The part of the usable memory for all clients, if no limit is set.
+/// The part of the usable memory for all clients, until the server has planned its memory budget.
 const DEFAULT_PART: u64 = 4;
+/// A cache evicts keys for the sake of its clients only if they need at most 1/n of the memory.
+const DEMAND_PART: u64 = 6;
 
 /// The total memory of all clients' buffers, as last updated by their workers.
 #[derive(Debug)]
@@ -26,7 +28,9 @@ pub struct ClientMemory {
     /// The highest total since [`take_peak`](ClientMemory::take_peak).
     peak: AtomicUsize,
     /// The limit if none is set.
-    default_limit: usize,
+    default_limit: AtomicUsize,
+    /// See [`take_demand`](ClientMemory::take_demand).
+    demand: AtomicUsize,
     usable: u64,
 }
 
@@ -37,8 +41,28 @@ impl ClientMemory {
         ClientMemory {
             total: AtomicUsize::new(0),
             peak: AtomicUsize::new(0),
-            default_limit,
+            default_limit: default_limit.into(),
+            demand: AtomicUsize::new(0),
             usable,
+        }
+    }
+
+    /// Sets the bytes that all clients may use unless `maxmemory-clients` is set.
+    pub fn set_default_limit(&self, bytes: u64) {
+        self.default_limit.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+    }
+
+    /// Returns the highest total that clients have asked for since the last call, in bytes. This
+    /// includes refused commands, unless they are too large to make room for.
+    pub fn take_demand(&self) -> u64 {
+        self.demand.swap(0, Ordering::Relaxed) as u64
+    }
+
+    /// Records that clients need `total` bytes.
+    pub fn note_demand(&self, total: usize) {
+        if total > self.demand.load(Ordering::Relaxed) && total as u64 <= self.usable / DEMAND_PART
+        {
+            self.demand.fetch_max(total, Ordering::Relaxed);
         }
     }
 
@@ -54,12 +78,13 @@ impl ClientMemory {
 
     /// What replies take their memory from. `limit` is `maxmemory-clients`.
     pub fn budget(&self, limit: Option<usize>) -> Budget<'_> {
-        Budget { used: &self.total, limit: limit.unwrap_or(self.default_limit) }
+        let limit = limit.unwrap_or_else(|| self.default_limit.load(Ordering::Relaxed));
+        Budget { used: &self.total, limit }
     }
 
     /// Begins to charge a command with memory besides its reply. `limit` is `maxmemory-clients`.
     pub fn charge(&self, limit: Option<usize>) -> Charge<'_> {
-        Charge { budget: self.budget(limit), taken: 0, left: FREE }
+        Charge { memory: self, budget: self.budget(limit), taken: 0, left: FREE }
     }
 
     /// Begins to measure the memory of a command on this thread. `limit` is `maxmemory-clients`.
@@ -121,6 +146,7 @@ impl Drop for Held {
 /// Declared memory. It is given back when this is dropped.
 #[derive(Debug)]
 pub struct Charge<'m> {
+    memory: &'m ClientMemory,
     budget: Budget<'m>,
     /// Bytes that this charge has added to the total of all clients.
     taken: usize,
@@ -144,7 +170,9 @@ impl Charge<'_> {
     #[cold]
     fn take_more(&mut self, bytes: usize) -> bool {
         let (Budget { used, limit }, more) = (self.budget, bytes.max(FREE));
-        if used.fetch_add(more, Ordering::Relaxed).saturating_add(more) > limit {
+        let total = used.fetch_add(more, Ordering::Relaxed).saturating_add(more);
+        self.memory.note_demand(total);
+        if total > limit {
             used.fetch_sub(more, Ordering::Relaxed);
             return false;
         }

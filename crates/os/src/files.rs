@@ -15,6 +15,42 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     }
 }
 
+/// A file system whose files take memory, which counts against the limit of the container that wrote
+/// them.
+#[derive(Debug)]
+pub struct Tmpfs {
+    directory: File,
+}
+
+impl Tmpfs {
+    /// Returns the file system that has `path`, or that would have it once it is created. `None` if
+    /// that is not a tmpfs.
+    #[expect(clippy::disallowed_methods, reason = "the directory is opened only for statistics")]
+    pub fn at(path: &Path) -> Option<Tmpfs> {
+        let directory = File::open(path.ancestors().find(|path| path.is_dir())?).ok()?;
+        is_on_tmpfs(&directory).then_some(Tmpfs { directory })
+    }
+
+    /// Returns the bytes that all files take, including removed files that are still open.
+    pub fn used(&self) -> u64 {
+        let statistics = rustix::fs::fstatvfs(&self.directory);
+        statistics.map_or(0, |it| it.f_blocks.saturating_sub(it.f_bfree) * it.f_frsize)
+    }
+}
+
+/// Whether an open file or directory is on a tmpfs.
+#[cfg(target_os = "linux")]
+pub fn is_on_tmpfs(file: &File) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    rustix::fs::fstatfs(file).is_ok_and(|statistics| statistics.f_type == TMPFS_MAGIC)
+}
+
+/// Returns false, because only Linux charges files to the memory of a container.
+#[cfg(not(target_os = "linux"))]
+pub fn is_on_tmpfs(_: &File) -> bool {
+    false
+}
+
 /// Gives a file to the group with this name or number.
 pub fn give_to_group(path: &Path, group: &str) -> io::Result<()> {
     let groups = fs::read_to_string("/etc/group").unwrap_or_default();

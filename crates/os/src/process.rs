@@ -148,6 +148,11 @@ pub fn resident_memory() -> u64 {
     memory_pages().unwrap_or_default().1 * rustix::param::page_size() as u64
 }
 
+/// Returns the resident bytes of the heap and the stacks.
+pub fn anonymous_memory() -> u64 {
+    kibibytes("/proc/self/status", "RssAnon:")
+}
+
 /// Resident bytes of mapped files, mostly of the log. The operating system frees them when it needs
 /// memory.
 pub fn mapped_files() -> u64 {

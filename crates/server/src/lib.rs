@@ -29,6 +29,7 @@ pub mod fuzzing;
 mod jobs;
 mod loading;
 mod memory_budget;
+mod memory_files;
 mod memory_report;
 mod monitor;
 mod one_server;

@@ -1,115 +1,134 @@
-//! Measures the memory and the volume, and derives the [memory budget](crate::memory_budget) and the
-//! [room](aryavarth_data::eviction::room) for the data.
+//! Measures the memory and the volume several times a second, and applies the
+//! [budget](crate::memory_budget) that follows from them.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::Options;
+use aryavarth::{Fullness, Sequence, Stats};
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
-use aryavarth_data::eviction::room::{self, INDEX_ENTRY, IndexRoom, Memory, Room};
-use aryavarth_os::process;
-use aryavarth_settings::Config;
+use aryavarth_data::eviction::room::Room;
 
-use crate::memory_budget;
+use crate::memory_budget::{Measurement, Planner};
+use crate::memory_files::MemoryFiles;
 
 /// Interval between two measurements. Until the next one, the page cache yields to other needs.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between two comparisons of the index with its room, while writers could fill the rest
-/// before the next measurement.
+/// Interval between two comparisons of the data with its limits, while writers could fill the rest of
+/// the memory within [`INTERVAL`].
 const SHORT_INTERVAL: Duration = Duration::from_millis(25);
-/// That rest, in entries.
+/// The number of entries that writers can add to the index within [`INTERVAL`].
 const NEAR: u64 = 1 << 20;
+/// For how long the budget keeps room for a large command, in case there are more of its size.
+const DEMAND_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
-/// A buffer of the store's background work takes at most 1/n of the memory.
-const BUFFER_PART: u64 = 32;
-/// Opening needs memory for each removal since the checkpoint. So the log between two checkpoints is
-/// at most 1/n of the memory.
-const REPLAY_PART: u64 = 2;
-
-/// Adapts the options of the store to the memory of the process.
-pub(crate) fn fit(options: Options, config: &Config) -> Options {
-    let usable = process::usable_memory();
-    options
-        .memory_budget(memory_budget::current(config, 0, process::memory_left()))
-        .buffer_size(usable / BUFFER_PART)
-        .checkpoint_interval(config.checkpoint_interval.0.min(usable / REPLAY_PART))
-}
 
 /// Measures once, and starts the thread, which ends with the server. A worker must not do this: the
 /// cache may have to evict many records. The thread also calls `sample` with each measurement.
 pub(crate) fn start(
     data: Arc<Data>,
+    files: Arc<MemoryFiles>,
     sample: impl Fn() + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
-    let mut watch = Watch::default();
+    let mut watch = Watch { files, ..Watch::default() };
     watch.measure(&data);
     std::thread::Builder::new().name("aryavarth-memory".to_owned()).spawn(move || {
-        let mut measured = clock::monotonic();
         while !data.shutdown().is_requested_within(watch.interval(&data)) {
-            if clock::monotonic() < measured + INTERVAL {
+            if watch.is_due(&data) {
+                sample();
+                watch.measure(&data);
+            } else {
                 data.set_room(watch.room);
-                continue;
             }
-            measured = clock::monotonic();
-            sample();
-            watch.measure(&data);
         }
     })
 }
 
 #[derive(Default)]
 struct Watch {
-    index: IndexRoom,
+    files: Arc<MemoryFiles>,
+    planner: Planner,
     room: Room,
-    /// No warning is logged before this moment of the monotonic clock.
+    /// The time of the last measurement, by the monotonic clock.
+    measured_at: Duration,
+    /// The last write before that measurement.
+    measured_version: Option<Sequence>,
+    /// The highest recent demand of clients in bytes, and the time at which it is forgotten.
+    demand: (u64, Duration),
+    /// No warning is logged before this time of the monotonic clock.
     silent_until: Duration,
 }
 
 impl Watch {
     fn interval(&self, data: &Data) -> Duration {
         let is_near = self.room.records.is_some_and(|room| data.indexed_records() + NEAR > room);
-        if is_near { SHORT_INTERVAL } else { INTERVAL }
+        if is_near || self.room.is_in_memory() { SHORT_INTERVAL } else { INTERVAL }
+    }
+
+    /// Files in memory compete with the clients and the index, so they are measured more often while
+    /// they are written.
+    fn is_due(&self, data: &Data) -> bool {
+        clock::monotonic() >= self.measured_at + INTERVAL
+            || self.room.is_in_memory() && self.measured_version != Some(data.last_version())
     }
 
     fn measure(&mut self, data: &Data) {
-        // This reads several files of the kernel, which is a noticeable part of an idle server's work.
-        let left = process::memory_left();
+        self.measured_at = clock::monotonic();
+        self.measured_version = Some(data.last_version());
         let config = data.config().current();
-        // Read before the cache is resized, because `left` is added to its size below.
-        let stats = data.store_stats();
-        data.adjust_memory_budget(|it| memory_budget::current(&config, it, left));
-        let records = match config.index_memory.0 {
-            0 => {
-                let left = left.map_or(u64::MAX, |left| left + stats.cache_bytes);
-                self.index.measure(Memory { usable: process::usable_memory(), left }, stats.keys)
-            }
-            bytes => bytes / INDEX_ENTRY,
-        };
-        let logged = data.disk_space().ok().and_then(|space| room::on_volume(space, &stats));
-        self.room = Room { records: Some(records), logged };
-        data.set_room(self.room);
-        // A cache is mostly a little below its limits.
-        let has_reached = |size: u64, limit: u64| size > limit - limit / 64;
-        let is_cache = config.is_cache();
-        let now = clock::monotonic();
-        if now < self.silent_until {
-            return;
+        let demand = data.memory().take_demand();
+        if demand >= self.demand.0 - self.demand.0 / 8 {
+            self.demand = (demand.max(self.demand.0), self.measured_at + DEMAND_PERIOD);
+        } else if self.measured_at >= self.demand.1 {
+            self.demand = (demand, self.measured_at + DEMAND_PERIOD);
         }
-        if has_reached(stats.keys, records) {
-            let effect = if is_cache { "keys are evicted" } else { "writes are refused" };
+        let measured = Measurement {
+            // Only a cache can make room. Any other server would have to refuse small writes, too.
+            demand: if config.is_cache() { self.demand.0 } else { 0 },
+            clients: data.memory().total() as u64,
+            stats: data.store_stats(),
+            space: data.disk_space().ok(),
+            files: self.files.usage(),
+            ..Measurement::of_process()
+        };
+        let budget = self.planner.plan(&measured, &config);
+        self.room = budget.room;
+        let fullness = measured.space.map_or(Fullness::Ample, |space| space.fullness);
+        self.files.set_budget(budget.files, fullness);
+        data.memory().set_default_limit(budget.clients);
+        data.set_memory_budget(budget.caches);
+        data.set_room(budget.room);
+        if self.measured_at >= self.silent_until && self.warn(&measured.stats, config.is_cache()) {
+            self.silent_until = self.measured_at + WARNING_INTERVAL;
+        }
+    }
+
+    /// Logs a warning if the data has reached a limit of the machine, and returns whether it has.
+    fn warn(&self, stats: &Stats, is_cache: bool) -> bool {
+        // A cache is mostly a little below its limits.
+        let reached = |size: u64, limit: Option<u64>| limit.filter(|it| size > it - it / 64);
+        let effect = if is_cache { "keys are evicted" } else { "writes are refused" };
+        if let Some(limit) = reached(stats.keys, self.room.records) {
             tracing::warn!(
                 entries = stats.keys,
-                limit = records,
+                limit,
                 "index fills the memory: {effect}; give the server more memory"
             );
-        } else if let Some(limit) = logged.filter(|it| is_cache && *it < stats.live_bytes) {
-            tracing::warn!(limit, "cache fills the volume: keys are evicted; enlarge the volume");
-        } else {
-            return;
+            return true;
         }
-        self.silent_until = now + WARNING_INTERVAL;
+        let Some(limit) = reached(stats.live_bytes, self.room.live_bytes(is_cache)) else {
+            return false;
+        };
+        if self.room.is_in_memory() {
+            tracing::warn!(
+                limit,
+                "files of the store fill the memory: {effect}; give the server more memory, or a disk with free space"
+            );
+        } else {
+            tracing::warn!(limit, "cache fills the volume: keys are evicted; enlarge the volume");
+        }
+        true
     }
 }

@@ -35,6 +35,7 @@ use crate::admin::Admin;
 use crate::cluster_wide::start::{admit_clients, hold_clients};
 use crate::command::registry;
 use crate::error::{Error, Result};
+use crate::memory_files::Storage;
 use crate::monitor::{self, Periodic};
 use crate::psync::position::Position;
 use crate::psync::primary::succession;
@@ -45,7 +46,7 @@ use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
-use crate::{backup, consumers, memory_report, replacement, resources};
+use crate::{backup, consumers, memory_budget, memory_report, replacement, resources};
 
 /// The outcome of a load. An error comes with the files for which a store was created.
 type Loaded = std::result::Result<(), (LoadError, Option<Found>)>;
@@ -197,6 +198,7 @@ pub fn start_node_on(
     {
         return start_transient(disk, config, sources, start);
     }
+    let disk = Storage::in_directory(disk, &directory);
     divergence::resolve(&config, sources).map_err(|error| match error.raw_os_error() {
         Some(_) => Error::OldData(format!(
             "cannot use the files in {}: {error}; check their owners and permissions",
@@ -251,7 +253,7 @@ fn start_transient(
     start: Start,
 ) -> Result<Running> {
     let (source, mut file) = (config.replicaof.clone(), None);
-    let mut running = launch(Arc::clone(&disk) as _, config, sources, start, |server| {
+    let mut running = launch(disk.storage(), config, sources, start, |server| {
         file = transient::prepare(server, disk);
         schedule::prepare(server);
         if let Some(source) = source {
@@ -329,12 +331,12 @@ fn old_data(error: LoadError) -> Error {
 
 /// Starts a server on `disk`, for tests with a simulated one.
 pub fn start_on(disk: Arc<dyn Disk>, config: Config, sources: &Sources) -> Result<Running> {
-    launch(disk, config, sources, Start::Resume, |_| ())
+    launch(Storage::unlimited(disk), config, sources, Start::Resume, |_| ())
 }
 
 /// Starts a server. `prepare` is called before clients are served.
 fn launch(
-    disk: Arc<dyn Disk>,
+    Storage { disk, files }: Storage,
     mut config: Config,
     sources: &Sources,
     start: Start,
@@ -390,7 +392,7 @@ fn launch(
     }
     let sampled = Arc::clone(&server);
     let measuring =
-        resources::start(Arc::clone(&server.data), move || memory_report::sample(&sampled));
+        resources::start(Arc::clone(&server.data), files, move || memory_report::sample(&sampled));
     let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
@@ -484,6 +486,7 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
         );
     }
     log_options(&config.redis);
+    rdb_files::stop_writes::warn_if_unmet(server, &config);
     let is_local = |address: &String| {
         address.parse::<SocketAddr>().map_or(true, |address| address.ip().is_loopback())
     };
@@ -530,10 +533,7 @@ pub(crate) fn assemble(
     // The committer syncs the log, so the store need not.
     let data_dir = DataDir::on(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
-    // A save needs its snapshot until the end, however many keys clients change meanwhile.
-    let memory = Some(config.snapshot_memory.0).filter(|bytes| *bytes > 0);
-    let options = options.snapshot_memory(memory.unwrap_or(process::usable_memory() / 4));
-    let options = resources::fit(options, &config);
+    let options = memory_budget::fit(options, &config);
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));

@@ -23,6 +23,7 @@ const LISTED_BEFORE: &[(&str, &str)] = &[
     ),
     ("auto-aof-rewrite-min-size", "appenddirname appendfilename"),
     ("rdb-del-sync-files", "save dbfilename"),
+    ("maxmemory-eviction-tenacity", "stop-writes-on-bgsave-error"),
     (
         "replica-ignore-disk-write-errors",
         "replica-announce-ip replica-announce-port replica-announced \

@@ -96,8 +96,8 @@ settings! {
         "client-output-buffer-limit" client_output_buffer_limit: OutputLimits =
             OutputLimits::DEFAULT, Live;
         /// Maximum memory for the buffers of all clients; above it, the clients with the largest
-        /// buffers are disconnected; 0 for a quarter of the memory that the process can use; 5% for a
-        /// part of `maxmemory`
+        /// buffers are disconnected; 0 for a quarter of the memory that the process can use, or less
+        /// while files fill it; 5% for a part of `maxmemory`
         "maxmemory-clients" maxmemory_clients: Share = Share::Size(Bytes(0)), [0, i64::MAX] "", Live;
         /// Maximum number of commands between `MULTI` and `EXEC`
         "max-multi-commands" max_multi_commands: u32 = 1 << 20, [1, MAX_INT] "commands", Live;
@@ -403,6 +403,9 @@ settings! {
         "appendfilename" appendfilename: AofName = AofName("appendonly.aof".to_owned()), Restart;
         /// Whether a load accepts an append-only file whose last command is truncated
         "aof-load-truncated" aof_load_truncated: Switch = Switch::Yes, Live;
+        /// A failed save never stops writes. A full disk does, unless the server keeps nothing, so
+        /// `CONFIG SET` refuses no while the disk is full
+        "stop-writes-on-bgsave-error" stop_writes_on_bgsave_error: Switch = Switch::Yes, Live;
         /// Group that owns the Unix socket: a name in `/etc/group`, or a number; empty for that of the process
         "unixsocketgroup" unixsocketgroup: String = String::new(), Restart;
         /// Zone that `INFO` and `HELLO` show, for clients that prefer a near server

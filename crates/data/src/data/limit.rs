@@ -7,7 +7,7 @@ use aryavarth_settings::{Bytes, EvictionPolicy};
 
 use super::Data;
 use crate::caller::Sender;
-use crate::error::{CommandError, INDEX_FULL, OUT_OF_MEMORY};
+use crate::error::{CommandError, FILES_FILL_MEMORY, INDEX_FULL, OUT_OF_MEMORY};
 use crate::eviction::limit::Storing;
 use crate::eviction::room::{ENTRIES_OF_ELEMENT, INDEX_ENTRY, Room};
 
@@ -49,7 +49,13 @@ impl Data {
     /// The reply to a command that is [refused](Storing::Refused).
     #[cold]
     pub fn refusal(&self) -> CommandError {
-        if self.is_index_full() { INDEX_FULL } else { OUT_OF_MEMORY }
+        if self.is_index_full() {
+            INDEX_FULL
+        } else if self.limit.files_fill_memory() {
+            FILES_FILL_MEMORY
+        } else {
+            OUT_OF_MEMORY
+        }
     }
 
     /// Whether commands that store something should wait, because they have outrun compaction.
@@ -61,7 +67,8 @@ impl Data {
     /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.
     pub fn awaited_eviction_steps(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
-        (self.storing() == Storing::Waiting).then_some(steps)
+        // Without `maxmemory`, the eviction is idle, and writes can only be waiting for compaction.
+        (self.storing() == Storing::Waiting && self.eviction.is_needed()).then_some(steps)
     }
 
     /// Called before a command runs. `stores` returns whether it may store something.

@@ -94,9 +94,9 @@ impl Data {
         self.store.fetch_directly(misses);
     }
 
-    /// Sets the bytes for cached records. `budget` gets the bytes that the record cache has now.
-    pub fn adjust_memory_budget(&self, budget: impl FnOnce(u64) -> u64) {
-        self.store.set_memory_budget(budget(self.store.cache_bytes()));
+    /// Sets the bytes for the record cache and the page cache together.
+    pub fn set_memory_budget(&self, bytes: u64) {
+        self.store.set_memory_budget(bytes);
     }
 
     // --- reads of committed data ---

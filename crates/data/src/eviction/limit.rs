@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!  no cache   size > maxmemory, or index > room ──▶ Refused: -OOM
+//!             files in memory > room ──────────────▶ Refused: -OOM
 //!  a cache    above a limit by more than a margin ─▶ Waiting: for the eviction
 //!             the volume is nearly full ───────────▶ Waiting: for compaction
 //!             nothing can be evicted ──────────────▶ Refused: -OOM
@@ -57,6 +58,9 @@ pub struct DataLimit {
     /// [`Room::records`], for threads that must not wait for a comparison.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
+    /// Whether the live records exceeded the memory for files, but not `maxmemory`, when they were
+    /// last compared.
+    files_fill_memory: AtomicBool,
     /// The search that found nothing to evict.
     searched: Mutex<Option<Search>>,
     /// Since when the data exceeds the limit, in microseconds of the monotonic clock plus 1; or 0.
@@ -74,6 +78,17 @@ struct Limit {
     since: Duration,
     room: Room,
     shortage: Shortage,
+}
+
+impl Limit {
+    fn is_cache(&self) -> bool {
+        self.bytes > 0 && self.policy != EvictionPolicy::NoEviction
+    }
+
+    /// Whether compaction should free even a little space, and do so before a write is refused.
+    fn saves_space(&self) -> bool {
+        self.is_cache() || self.room.is_in_memory()
+    }
 }
 
 /// A search of all keys that found nothing to evict.
@@ -98,6 +113,7 @@ impl DataLimit {
             }),
             index_room: AtomicU64::new(u64::MAX),
             watches_volume: AtomicBool::default(),
+            files_fill_memory: AtomicBool::default(),
             storing: AtomicU8::default(),
             searched: Mutex::default(),
             exceeded_since: AtomicU64::default(),
@@ -115,6 +131,7 @@ impl DataLimit {
             limit.since = clock::monotonic();
         }
         (limit.bytes, limit.policy) = (bytes.0, policy);
+        store.save_space(limit.saves_space());
         *self.searched.lock() = None;
     }
 
@@ -193,7 +210,11 @@ impl DataLimit {
 
     /// Applies a new measurement of the machine.
     pub fn set_room(&self, data: &Data, room: Room) {
-        self.limit.lock().room = room;
+        let mut limit = self.limit.lock();
+        if std::mem::replace(&mut limit.room, room).is_in_memory() != room.is_in_memory() {
+            data.store.save_space(limit.saves_space());
+        }
+        drop(limit);
         self.index_room.store(room.records.unwrap_or(u64::MAX), Ordering::Relaxed);
         self.compare(data);
     }
@@ -211,6 +232,11 @@ impl DataLimit {
     pub fn index_capacity(&self) -> u64 {
         let room = self.index_room();
         room.saturating_add(room / OVERFLOW)
+    }
+
+    /// Whether the memory for files, rather than `maxmemory`, is the reason for a refusal.
+    pub fn files_fill_memory(&self) -> bool {
+        self.files_fill_memory.load(Ordering::Relaxed)
     }
 
     /// Whether a command that stores something must call [`check_volume`](DataLimit::check_volume).
@@ -234,8 +260,8 @@ impl DataLimit {
         let (now, is_counting) = (clock::monotonic(), data.store.is_counting());
         let is_suspended = data.host.suspends_eviction();
         let is_in_force = limit.bytes > 0 && !is_suspended;
-        let evicts = is_in_force && limit.policy != EvictionPolicy::NoEviction;
-        let volume = limit.room.logged.filter(|_| evicts);
+        let evicts = is_in_force && limit.is_cache();
+        let volume = limit.room.live_bytes(evicts).filter(|_| !is_suspended);
         let size = Amount {
             counted: if is_in_force { self.size.total() } else { 0 },
             records: if is_suspended { 0 } else { data.indexed_records() },
@@ -256,8 +282,10 @@ impl DataLimit {
             self.forget_search();
         }
         let can_evict = evicts && self.last_search().is_none();
-        // Without an excess in memory, writes go on until the disk itself refuses them.
-        let is_refused = !can_evict && excess.counted > 0
+        // On a volume, writes continue until the disk itself refuses them.
+        let files_fill_memory = limit.room.is_in_memory() && excess.logged > 0;
+        self.files_fill_memory.store(files_fill_memory && excess.counted == 0, Ordering::Relaxed);
+        let is_refused = !can_evict && (excess.counted > 0 || files_fill_memory)
             || is_index_full && (!can_evict || excess.records == 0);
         let is_far_above = can_evict && !excess.above(allowed.share(1, MARGIN)).is_zero();
         let is_in_doubt = || {

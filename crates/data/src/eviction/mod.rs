@@ -96,8 +96,12 @@ impl Eviction {
     pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
         let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
         self.uses.keep(if evicts { Kept::of(policy) } else { Kept::Nothing }, store);
-        store.save_space(evicts);
         self.set_needed(limit.0 > 0);
+    }
+
+    /// Whether the thread has a limit to enforce.
+    pub(crate) fn is_needed(&self) -> bool {
+        *self.signal.is_needed.lock()
     }
 
     fn set_needed(&self, is_needed: bool) {

@@ -1,5 +1,5 @@
-//! Backpressure for a cache on a nearly full volume: its writers wait until compaction has freed the
-//! space of evicted keys.
+//! Backpressure for a cache on a nearly full volume, and for a store whose files nearly fill the
+//! memory: writers wait until compaction has freed the space of evicted and overwritten keys.
 
 use std::time::Duration;
 

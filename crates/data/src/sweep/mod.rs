@@ -62,8 +62,10 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
         {
-            // Writes are refused until the elements of deleted collections have left a full index.
-            let is_refusing = data.exceeds_limit() && data.is_index_full();
+            // Writes are refused until the elements of deleted collections have left a full index,
+            // or files that fill the memory.
+            let is_full = data.is_index_full() || data.limit.files_fill_memory();
+            let is_refusing = data.exceeds_limit() && is_full;
             let is_urgent = is_refusing && version != Some(data.last_version());
             let records = data.databases.elements().len();
             if clock::monotonic() < due && !is_urgent && records <= kept + kept / 2 {

@@ -33,6 +33,7 @@ mod save;
 pub(crate) mod schedule;
 mod space;
 pub(crate) mod state;
+pub(crate) mod stop_writes;
 mod store_copy;
 mod transfer;
 pub(crate) mod transient;

@@ -8,11 +8,13 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 use aryavarth::Stats;
+use aryavarth_os::files::{Tmpfs, is_on_tmpfs};
 use aryavarth_settings::{Config, Switch};
 use rustix::fs::StatVfs;
 
 use super::own_files::keeps_append_only;
 use super::save::dump_path;
+use crate::memory_budget;
 
 const MIB: u64 = 1 << 20;
 /// Number of bytes after which a file is synced. Without these syncs, dirty pages would fill the
@@ -21,7 +23,12 @@ const SYNC_INTERVAL: u64 = 8 * MIB;
 
 /// Returns the free space on the volume of `directory` in bytes, or `u64::MAX` if it is unknown.
 pub(super) fn free_space(directory: &Path) -> u64 {
-    available(rustix::fs::statvfs(directory))
+    within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::at(directory).is_some())
+}
+
+/// Files on a tmpfs take memory, and the kernel kills a process that exceeds its container.
+fn within_memory(free: u64, is_on_tmpfs: bool) -> u64 {
+    if is_on_tmpfs { free.min(memory_budget::left_for_other_files()) } else { free }
 }
 
 /// Some network and FUSE file systems report no size at all, which must not count as a full volume.
@@ -120,7 +127,8 @@ impl BoundedFile {
 impl Write for BoundedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let needed = needed_for(self.length + bytes.len() as u64);
-        let free = available(rustix::fs::fstatvfs(&self.file)).saturating_add(self.length);
+        let free = available(rustix::fs::fstatvfs(&self.file));
+        let free = within_memory(free, is_on_tmpfs(&self.file)).saturating_add(self.length);
         if needed > free {
             return Err(no_room(needed, free));
         }

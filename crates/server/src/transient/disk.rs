@@ -13,20 +13,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::disk::{Access, DirectRead, Disk, DiskFile, DiskLock, LockError};
+use aryavarth::disk::{Access, DirectRead, Disk, DiskFile, DiskLock, LockError, MemoryDisk};
 use aryavarth::{SEGMENTS, UnixMillis};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::file::{Attempt, TransientFile};
 use super::place::Place;
+use crate::memory_files::{MemoryFiles, Storage};
 
-/// Temporary files up to this size stay in memory. The store replaces its manifest through one.
+/// Temporary files up to this size stay in memory, and are never refused, because the store replaces
+/// its manifest through one.
 const SMALL_FILE: u64 = 256 << 10;
 const LOCK: &str = "lock";
 
 #[derive(Debug)]
 pub(crate) struct TransientDisk {
     real: Arc<dyn Disk>,
+    memory: Arc<MemoryFiles>,
     directory: PathBuf,
     folder: PathBuf,
     place: Place,
@@ -56,7 +59,17 @@ impl TransientDisk {
     /// A disk for a store in `directory`, which is an absolute path.
     pub fn new(real: Arc<dyn Disk>, directory: &Path, place: Place) -> TransientDisk {
         let (directory, folder) = (directory.to_owned(), directory.join(SEGMENTS));
-        TransientDisk { real, directory, folder, place, state: Mutex::default() }
+        let Storage { disk: real, files: memory } = match &place {
+            Place::Volume(volume) => Storage::in_directory(real, volume),
+            Place::Memory => Storage::unlimited(real),
+        };
+        memory.begin_using_heap();
+        TransientDisk { real, memory, directory, folder, place, state: Mutex::default() }
+    }
+
+    /// Returns this disk together with the accounting for its files in memory.
+    pub fn storage(self: &Arc<Self>) -> Storage {
+        Storage { disk: Arc::clone(self) as _, files: Arc::clone(&self.memory) }
     }
 
     pub fn place(&self) -> &Place {
@@ -109,6 +122,7 @@ impl TransientDisk {
         let mut state = self.state.lock();
         attempt.finish()?;
         state.files.clear();
+        self.memory.stop_using_heap();
         Ok(())
     }
 
@@ -134,8 +148,11 @@ impl TransientDisk {
 
     fn create(&self, path: &Path, capacity: u64) -> io::Result<TransientFile> {
         let is_small = capacity <= SMALL_FILE && path.extension().is_some_and(|it| it == "tmp");
-        let place = if is_small { &Place::Memory } else { &self.place };
-        Ok(TransientFile::new(place.create(&*self.real, capacity)?, capacity))
+        let file = match is_small {
+            true => MemoryDisk::new().open(path, Access::CreateNew { capacity })?,
+            false => self.place.create(&*self.real, &self.memory, capacity)?,
+        };
+        Ok(TransientFile::new(file, capacity))
     }
 }
 
@@ -250,7 +267,10 @@ impl Disk for TransientDisk {
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
         let is_private = self.private(path).is_some();
-        if is_private { self.place.free_space(&*self.real) } else { self.real.free_space(path) }
+        match is_private {
+            true => Ok(self.place.free_space(&*self.real, &self.memory)),
+            false => self.real.free_space(path),
+        }
     }
 
     fn wall_clock(&self) -> UnixMillis {

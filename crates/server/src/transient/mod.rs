@@ -1,7 +1,7 @@
 //! The store of a server that keeps nothing, as `--save "" --appendonly no` asks for.
 //!
 //! ```text
-//!  store ─▶ TransientDisk ─▶ files without names, on a volume or in memory
+//!  store ─▶ TransientDisk ─▶ files without names: on a volume, and in memory when that is full
 //!                 └─ CONFIG SET appendonly yes ─▶ copies in dir/segments, which then take over
 //! ```
 //!
@@ -11,6 +11,7 @@
 mod disk;
 mod file;
 mod place;
+mod unnamed;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

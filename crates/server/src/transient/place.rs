@@ -1,12 +1,15 @@
-//! Where the files of a transient store lie: the first volume that takes them, or else the memory.
+//! Where a transient store keeps its files: on the first volume that can be written, and in memory
+//! if there is no such volume or while it is full.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aryavarth::disk::{Access, Disk, DiskFile, MemoryDisk};
-use aryavarth_os::process;
+use aryavarth::disk::{Access, Disk, DiskFile};
+
+use super::unnamed::UnnamedFile;
+use crate::memory_files::{LimitedFile, MemoryFiles};
 
 #[derive(Debug)]
 pub(crate) enum Place {
@@ -19,29 +22,50 @@ impl Place {
     /// Prefers `directory`, as the operator has chosen its volume for the data.
     pub fn find(disk: &dyn Disk, directory: &Path) -> Place {
         let volumes = [directory.to_owned(), std::env::temp_dir(), PathBuf::from("/var/tmp")];
-        let takes_files =
-            |place: &Place| place.create(disk, 1).is_ok_and(|it| it.allocate(1).is_ok());
-        volumes.into_iter().map(Place::Volume).find(takes_files).unwrap_or(Place::Memory)
-    }
-
-    /// Creates a file without a name. It loses its name before it gets any content.
-    pub(super) fn create(&self, disk: &dyn Disk, capacity: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let access = Access::CreateNew { capacity };
-        let Place::Volume(directory) = self else {
-            return MemoryDisk::new().open(Path::new("unnamed"), access);
+        let takes_files = |directory: &PathBuf| {
+            create_unnamed(disk, directory, 1).is_ok_and(|file| file.allocate(1).is_ok())
         };
-        let path = directory.join(format!(".aryavarth-{:016x}", disk.random()));
-        let file = disk.open(&path, access)?;
-        disk.remove(&path)?;
-        Ok(file)
+        volumes.into_iter().find(takes_files).map_or(Place::Memory, Place::Volume)
     }
 
-    pub(super) fn free_space(&self, disk: &dyn Disk) -> io::Result<u64> {
-        match self {
-            Place::Volume(directory) => disk.free_space(directory),
-            Place::Memory => Ok(process::memory_left().unwrap_or_else(process::usable_memory)),
+    /// Creates a file without a name, which may have up to `capacity` bytes.
+    pub(super) fn create(
+        &self,
+        disk: &dyn Disk,
+        memory: &Arc<MemoryFiles>,
+        capacity: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let in_memory = LimitedFile::on_heap(memory, capacity)?;
+        if let Place::Volume(directory) = self
+            && let Ok(on_volume) = create_unnamed(disk, directory, capacity)
+        {
+            return Ok(Arc::new(UnnamedFile::new(on_volume, in_memory)));
         }
+        Ok(Arc::new(in_memory))
     }
+
+    /// Returns the bytes by which the files can grow, on the volume and in memory together.
+    pub(super) fn free_space(&self, disk: &dyn Disk, memory: &MemoryFiles) -> u64 {
+        let on_volume = match self {
+            // The space of a tmpfs is part of the memory.
+            Place::Volume(_) if memory.is_on_tmpfs() => 0,
+            Place::Volume(directory) => disk.free_space(directory).unwrap_or(0),
+            Place::Memory => 0,
+        };
+        on_volume.saturating_add(memory.free())
+    }
+}
+
+/// Creates a file in `directory`, and removes its name before it gets any content.
+fn create_unnamed(
+    disk: &dyn Disk,
+    directory: &Path,
+    capacity: u64,
+) -> io::Result<Arc<dyn DiskFile>> {
+    let path = directory.join(format!(".aryavarth-{:016x}", disk.random()));
+    let file = disk.open(&path, Access::CreateNew { capacity })?;
+    disk.remove(&path)?;
+    Ok(file)
 }
 
 impl fmt::Display for Place {

@@ -40,7 +40,9 @@ impl Connections {
     pub(super) fn evict(&mut self) {
         let limit = self.server.config.hot().clients_memory();
         let limit = self.server.data.memory().budget(limit).limit;
-        if self.server.data.memory().total() <= limit {
+        let total = self.server.data.memory().total();
+        self.server.data.memory().note_demand(total);
+        if total <= limit {
             return;
         }
         for victim in self.server.clients.evict(limit) {

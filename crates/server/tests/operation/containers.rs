@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, poll};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, poll, request};
 
 use super::failed_saves::write_megabytes;
 use super::index_limit::{is_refusal, write};
@@ -14,7 +14,7 @@ const ITEMS: usize = 10_000;
 /// An index entry for each of their items would take more than the container has.
 const REQUESTS: usize = 800;
 
-/// A control group with 64 MiB of memory, and a directory for the store.
+/// A control group with a limit of memory, and a directory for the store.
 struct Container {
     group: PathBuf,
     directory: tempfile::TempDir,
@@ -22,6 +22,10 @@ struct Container {
 
 impl Container {
     fn new() -> Container {
+        Container::with_megabytes(64)
+    }
+
+    fn with_megabytes(megabytes: u64) -> Container {
         let (root, directory) = (Path::new("/sys/fs/cgroup"), tempfile::tempdir().unwrap());
         let (parent, limit, swap) = if root.join("cgroup.controllers").exists() {
             std::fs::write(root.join("cgroup.subtree_control"), "+memory").unwrap();
@@ -33,7 +37,7 @@ impl Container {
         };
         let group = parent.join(directory.path().file_name().unwrap());
         std::fs::create_dir(&group).unwrap();
-        std::fs::write(group.join(limit), (64 << 20).to_string()).unwrap();
+        std::fs::write(group.join(limit), (megabytes << 20).to_string()).unwrap();
         // The file is missing if the kernel has no swap.
         let _ = std::fs::write(group.join(swap), "0");
         Container { group, directory }
@@ -147,4 +151,98 @@ fn a_cache_of_100_megabytes_refuses_no_write_on_a_volume_of_128() {
     });
     let keys = server.client().call(&[b"DBSIZE"]);
     assert!(matches!(keys, Reply::Integer(1900..)), "{keys:?}");
+}
+
+/// The length of the values that fill a container of 128 MiB.
+const VALUE: usize = 10_000;
+const KEEP_NOTHING: [&str; 4] = ["--save", "", "--appendonly", "no"];
+
+/// Sets `keys` in pipelines, and returns the error replies.
+fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply> {
+    let mut client = server.client();
+    let set = |key: &usize| request(&["SET", &key.to_string(), &"x".repeat(VALUE)]);
+    let keys: Vec<usize> = keys.collect();
+    let replies = keys.chunks(50).flat_map(|keys| {
+        client.exchange(&keys.iter().flat_map(set).collect::<Vec<u8>>(), keys.len())
+    });
+    replies.filter(Reply::has_error).collect()
+}
+
+/// Writes 80 MB, overwrites them three times in a scattered order, and then writes 80 MB more.
+fn overwrite_and_overfill(server: &TestServer, policy: &str) {
+    let mut client = server.client();
+    let mut keys = || client.call(&[b"DBSIZE"]).value().unwrap();
+    let scattered = (0..24_000_usize).map(|number| number * number / 7 % 8000);
+    assert_eq!(set_all(server, (0..8000).chain(scattered)), []);
+    assert_eq!(keys(), 8000, "{policy}");
+    let errors = set_all(server, 8000..16_000);
+    assert_eq!(errors.is_empty(), policy != "noeviction");
+    let is_oom = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with("OOM "));
+    assert_eq!(errors.iter().find(|reply| !is_oom(reply)), None);
+    assert!(keys() > 8000);
+    server.client().call(&[b"FLUSHALL"]);
+    eventually("writes resume", || set_all(server, 0..100).is_empty());
+}
+
+/// Runs [`overwrite_and_overfill`] with and without eviction, in a container of 128 MiB whose `dir` is a
+/// tmpfs of `megabytes`. `start` gets the container, the tmpfs, and the settings of the limit.
+fn fill_container(megabytes: u32, start: impl Fn(&Container, &SmallDisk, &[&str]) -> TestServer) {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let container = Container::with_megabytes(128);
+        let disk = SmallDisk::mount(container.directory.path(), megabytes);
+        let server =
+            start(&container, &disk, &["--maxmemory", "100mb", "--maxmemory-policy", policy]);
+        overwrite_and_overfill(&server, policy);
+        server.kill();
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn files_on_a_tmpfs_stay_within_the_container() {
+    fill_container(1024, |container, _, limit| container.start(&[limit, &KEEP_NOTHING].concat()));
+    fill_container(1024, |container, _, limit| container.start(limit));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn files_stay_within_the_container_if_the_volume_is_full() {
+    fill_container(8, |container, disk, limit| {
+        let server = container.start(&[limit, &KEEP_NOTHING].concat());
+        disk.fill();
+        server
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn files_stay_within_the_container_if_no_directory_can_be_written() {
+    let read_only = "mount -t tmpfs -o ro none /var/tmp && exec /proc/self/fd/3 \"$@\"";
+    fill_container(8, |container, _, limit| {
+        // The program is opened first, because the mount may hide it.
+        let prelude = format!(
+            "echo $$ >{}/cgroup.procs || exit 1; export TMPDIR=/proc/sys; \
+             exec unshare -m sh -c '{read_only}' sh \"$@\" 3<\"$0\"",
+            container.group.display()
+        );
+        let server = TestServer::new().set("dir", "/proc/sys");
+        let server = server.start_after(&prelude, &[limit, &KEEP_NOTHING].concat());
+        assert!(server.client().info("aryavarth_durability").contains("no directory"));
+        server
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_save_to_a_tmpfs_fails_before_it_fills_the_container() {
+    let container = Container::with_megabytes(128);
+    let _disk = SmallDisk::mount(container.directory.path(), 1024);
+    let server = container.start(&[]);
+    assert_eq!(set_all(&server, 0..8000), []);
+    let reply = server.client().ask(&["SAVE"]).unwrap();
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("the file needs")), "{reply:?}");
+    server.kill();
+    let server = container.start(&[]);
+    assert_eq!(server.client().call(&[b"DBSIZE"]), Reply::Integer(8000));
+    server.kill();
 }

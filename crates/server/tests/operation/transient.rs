@@ -2,10 +2,15 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
+use aryavarth::disk::Disk;
+use aryavarth::disk::sim::SimDisk;
+use aryavarth_cluster::Start;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::old_data::{APPEND_ONLY, DUMP, directory};
+use crate::embedded::Embedded;
 
 fn durable(directory: &Path) -> TestServer {
     TestServer::new().set("dir", directory.display())
@@ -223,4 +228,49 @@ fn a_replica_follows_a_primary_in_the_same_directory() {
     replica.terminate();
     primary.terminate();
     assert_eq!(names(directory.path()), [""; 0]);
+}
+
+/// Starts a server whose store is on a simulated disk, which the test can fill.
+fn start_on_simulated_disk(setup: TestServer) -> (Embedded, SimDisk) {
+    let disk = SimDisk::new();
+    disk.create_directory(&setup.store()).unwrap();
+    let server = Embedded::start_by(setup, |config, sources| {
+        aryavarth_server::start_node_on(Arc::new(disk.clone()), config, sources, Start::Resume)
+    });
+    (server, disk)
+}
+
+const CONTINUE_WRITES: &str = "CONFIG SET stop-writes-on-bgsave-error no";
+
+#[test]
+fn no_write_is_refused_while_another_program_keeps_the_disk_full() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let directory = directory(&[]);
+        let setup = transient(directory.path()).set("maxmemory", "100mb");
+        let (server, disk) = start_on_simulated_disk(setup.set("maxmemory-policy", policy));
+        let mut client = server.client();
+        let value = |key: u32| format!("{key:10000}").into_bytes();
+        for key in 0..300_u32 {
+            client.call(&[b"SET", key.to_string().as_bytes(), &value(key)]);
+            disk.fill();
+        }
+        run(&server, &[CONTINUE_WRITES]);
+        for key in 0..300_u32 {
+            assert_eq!(client.call(&[b"GET", key.to_string().as_bytes()]), Reply::Bulk(value(key)));
+        }
+    }
+}
+
+#[test]
+fn a_server_that_keeps_its_data_does_not_promise_writes_on_a_full_disk() {
+    let directory = directory(&[]);
+    let setup = durable(directory.path()).set("stop-writes-on-bgsave-error", "no");
+    let (server, disk) = start_on_simulated_disk(setup);
+    run(&server, &["SET a 1", CONTINUE_WRITES]);
+    disk.fill();
+    assert!(refusal(&server, &format!("SET b {}", "x".repeat(200_000))).starts_with("MISCONF"));
+    assert!(refusal(&server, CONTINUE_WRITES).contains("the disk is full"));
+    run(&server, &["CONFIG SET stop-writes-on-bgsave-error yes"]);
+    disk.set_capacity(1 << 30);
+    run(&server, &[CONTINUE_WRITES]);
 }

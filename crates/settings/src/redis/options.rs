@@ -55,13 +55,12 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the RDB file has one form, and a failed save loses no write",
+        why: "the RDB file has one form",
         options: &[
             live("rdb-del-sync-files", Switch, "no"),
             live("rdb-save-incremental-fsync", Switch, "yes"),
             fixed("rdbchecksum", Switch, "yes"),
             live("rdbcompression", Switch, "yes"),
-            live("stop-writes-on-bgsave-error", Switch, "yes"),
         ],
     },
     Group {

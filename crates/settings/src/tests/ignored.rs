@@ -8,8 +8,8 @@ use super::Scratch;
 
 /// Each has a test of its effect among those of the server.
 const OBEYED: &str = "aof-load-truncated availability-zone hll-sparse-max-bytes replica-serve-stale-data \
-    slowlog-entry-max-argc slowlog-entry-max-string-len stream-idmp-duration stream-idmp-maxsize \
-    stream-node-max-bytes stream-node-max-entries unixsocketgroup";
+    slowlog-entry-max-argc slowlog-entry-max-string-len stop-writes-on-bgsave-error \
+    stream-idmp-duration stream-idmp-maxsize stream-node-max-bytes stream-node-max-entries unixsocketgroup";
 
 const CLUSTER: &str = "--cluster-enabled yes";
 

@@ -22,7 +22,7 @@ use crate::cluster_wide::edit::Author;
 use crate::cluster_wide::settings;
 use crate::command::Command;
 use crate::psync::primary::rewrite;
-use crate::rdb_files::{names, schedule, transient};
+use crate::rdb_files::{names, schedule, stop_writes, transient};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -116,6 +116,7 @@ pub(crate) fn set(
     let server = cx.server();
     let (config, client) = (server.config.current(), cx.session.client().origin());
     pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
+    stop_writes::check_change(server, &pairs)?;
     if server.replicated.is_some() {
         let values = config.assignments(&pairs)?;
         if !values.shared.is_empty() || values.password.is_some() {

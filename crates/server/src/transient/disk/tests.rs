@@ -70,6 +70,56 @@ fn a_private_store_syncs_nothing_and_has_no_files() {
 }
 
 #[test]
+fn files_continue_in_memory_while_the_volume_is_full() {
+    let real = SimDisk::new();
+    let directory = Path::new("/data");
+    real.create_directory(directory).unwrap();
+    let place = Place::Volume(directory.to_owned());
+    let disk = Arc::new(TransientDisk::new(Arc::new(real.clone()), directory, place));
+    let store = KvStore::open_with(directory, options(Arc::clone(&disk) as _)).unwrap();
+    let on_heap = || disk.memory.usage().unwrap().on_heap;
+    write(&store, 0);
+    assert_eq!(on_heap(), 0);
+    // The capacities make the volume end at different offsets of files and records.
+    for (round, capacity) in (0..20_000).step_by(997).enumerate() {
+        real.set_capacity(capacity);
+        write(&store, round as u32);
+        assert_has(&store, round as u32);
+        assert!(capacity > 0 || on_heap() > 0);
+    }
+    assert!(store.verify(|_| ()).unwrap().is_intact());
+    real.set_capacity(0);
+    write(&store, 50);
+    real.set_capacity(1 << 30);
+    disk.claim_folder().unwrap();
+    disk.copy_files(&|| Ok(())).unwrap();
+    store.sync().unwrap();
+    assert_has(&after_power_cut(&real), 50);
+}
+
+#[test]
+fn a_write_and_a_read_can_span_the_volume_and_the_memory() {
+    let real = SimDisk::new();
+    let directory = Path::new("/data");
+    real.create_directory(directory).unwrap();
+    let place = Place::Volume(directory.to_owned());
+    let disk = TransientDisk::new(Arc::new(real.clone()), directory, place);
+    let file = disk.open(&disk.folder.join("file"), Access::CreateNew { capacity: 100 }).unwrap();
+    let on_heap = || disk.memory.usage().unwrap().on_heap;
+    file.allocate(4).unwrap();
+    real.fill();
+    file.allocate(10).unwrap();
+    file.write_at(0, b"0123456789").unwrap();
+    assert_eq!((&*file.read(2, 5).unwrap(), on_heap()), (&b"23456"[..], 6));
+    assert_eq!(&*file.read(5, 5).unwrap(), b"56789");
+    assert!(file.read(5, 6).is_err());
+    file.truncate(3).unwrap();
+    real.set_capacity(100);
+    file.allocate(5).unwrap();
+    assert_eq!((&*file.read(0, 5).unwrap(), on_heap()), (&b"012\0\0"[..], 0));
+}
+
+#[test]
 fn the_copies_have_the_writes_before_during_and_after_the_copy() {
     let (real, disk, store) = filled();
     disk.claim_folder().unwrap();

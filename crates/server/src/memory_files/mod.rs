@@ -1,0 +1,186 @@
+//! Keeps files that take memory within the [budget](crate::memory_budget).
+//!
+//! Files take memory if they are on a tmpfs, or if a [transient](crate::transient) store has them on
+//! the heap. The kernel cannot reclaim such memory, and it kills the process instead of reporting a
+//! full disk. So this module presents the budget to the store as a small volume: it reports what is
+//! left as free space, and refuses to extend a file beyond that. Compaction, the reserve and eviction
+//! then work as they do on any other volume.
+//!
+//! The budget can fall below what the files already use, for example when clients take memory. The
+//! size of that volume then follows in steps, by giving up whatever is free, which makes the store
+//! compact its log. It does not shrink while compaction has borrowed from the reserve, because the
+//! store could otherwise never restore the reserve, and deletes would fail.
+
+mod disk;
+mod file;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aryavarth::Fullness;
+use aryavarth::disk::Disk;
+use aryavarth_os::files::Tmpfs;
+use parking_lot::Mutex;
+
+use self::disk::TmpfsDisk;
+pub(crate) use self::file::LimitedFile;
+use crate::memory_budget::{FileUsage, Measurement};
+
+/// The reserve of a store is less than 1/n of its other files.
+const RESERVE_PART: u64 = 8;
+
+/// The accounting for all files of one store that take memory.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryFiles {
+    /// The file system of the store, if it is in memory.
+    tmpfs: Option<Tmpfs>,
+    /// Whether the store puts files on the heap when its volume is full.
+    uses_heap: AtomicBool,
+    /// The total length of the files on the heap.
+    on_heap: AtomicU64,
+    limits: Mutex<Limits>,
+}
+
+/// Limits of [`FileUsage::total`], in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Limits {
+    budget: u64,
+    /// The limit that is enforced. It exceeds the budget until the files have shrunk.
+    enforced: u64,
+}
+
+/// The disk of a store, with the accounting for those of its files that take memory.
+#[derive(Clone, Debug)]
+pub(crate) struct Storage {
+    pub disk: Arc<dyn Disk>,
+    pub files: Arc<MemoryFiles>,
+}
+
+impl Storage {
+    /// Returns the storage for a disk whose files take no memory.
+    pub fn unlimited(disk: Arc<dyn Disk>) -> Storage {
+        Storage { disk, files: Arc::default() }
+    }
+
+    /// Returns the storage for a store in `directory`, which is an absolute path that need not exist
+    /// yet. If it is on a tmpfs, the files below it are limited.
+    pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> Storage {
+        let Some(tmpfs) = Tmpfs::at(&directory.join(aryavarth::SEGMENTS)) else {
+            return Storage::unlimited(real);
+        };
+        let files = Arc::new(MemoryFiles { tmpfs: Some(tmpfs), ..MemoryFiles::default() });
+        files.set_first_budget();
+        Storage { disk: Arc::new(TmpfsDisk::new(real, directory, Arc::clone(&files))), files }
+    }
+}
+
+impl MemoryFiles {
+    /// Declares that the store may put files on the heap. Called before it is opened.
+    pub fn begin_using_heap(&self) {
+        self.uses_heap.store(true, Ordering::Relaxed);
+        self.set_first_budget();
+    }
+
+    /// Declares that the store creates no more files on the heap.
+    pub fn stop_using_heap(&self) {
+        self.uses_heap.store(false, Ordering::Relaxed);
+    }
+
+    pub fn is_on_tmpfs(&self) -> bool {
+        self.tmpfs.is_some()
+    }
+
+    /// Returns the memory that files take now, or `None` if those of this store never take any.
+    pub fn usage(&self) -> Option<FileUsage> {
+        let usage = self.current();
+        let applies =
+            self.is_on_tmpfs() || usage.on_heap > 0 || self.uses_heap.load(Ordering::Relaxed);
+        applies.then(|| {
+            let Limits { budget, enforced } = *self.limits.lock();
+            let excess = usage.total().max(enforced).saturating_sub(budget);
+            FileUsage { excess, ..usage }
+        })
+    }
+
+    /// Applies a new [`Budget::files`](crate::memory_budget::Budget::files) to a store with this
+    /// `fullness`.
+    pub fn set_budget(&self, budget: u64, fullness: Fullness) {
+        let used = self.current().total();
+        let mut limits = self.limits.lock();
+        let needed = match fullness {
+            Fullness::Full => limits.enforced.clamp(used, used + used / RESERVE_PART),
+            _ => used,
+        };
+        *limits = Limits { budget, enforced: budget.max(needed) };
+    }
+
+    /// Returns the bytes by which the files may still grow.
+    pub fn free(&self) -> u64 {
+        let used = self.current().total();
+        self.limits.lock().enforced.saturating_sub(used)
+    }
+
+    fn set_first_budget(&self) {
+        let measured = Measurement { files: self.usage(), ..Measurement::of_process() };
+        self.set_budget(measured.for_files(), Fullness::Ample);
+    }
+
+    fn current(&self) -> FileUsage {
+        FileUsage {
+            on_heap: self.on_heap.load(Ordering::Relaxed),
+            on_tmpfs: self.tmpfs.as_ref().map(Tmpfs::used),
+            excess: 0,
+        }
+    }
+
+    /// Fails with `StorageFull` unless the files may grow by `bytes`.
+    fn check_growth(&self, bytes: u64) -> io::Result<()> {
+        if bytes <= self.free() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::disk::DiskFile;
+
+    use super::*;
+
+    fn with_budget(bytes: u64) -> Arc<MemoryFiles> {
+        let files = Arc::<MemoryFiles>::default();
+        files.set_budget(bytes, Fullness::Ample);
+        files
+    }
+
+    #[test]
+    fn files_share_the_budget_and_return_their_part() {
+        let files = with_budget(1000);
+        let [first, second] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
+        first.allocate(600).unwrap();
+        assert_eq!(second.allocate(500).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!((second.length(), files.free()), (0, 400));
+        first.truncate(500).unwrap();
+        second.allocate(500).unwrap();
+        drop(first);
+        assert_eq!(files.free(), 500);
+    }
+
+    #[test]
+    fn released_space_can_be_used_again_while_the_files_exceed_the_budget() {
+        let files = with_budget(1000);
+        let [reserve, copy] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
+        reserve.allocate(900).unwrap();
+        let state = || (files.free(), files.usage().unwrap().excess);
+        files.set_budget(500, Fullness::Ample);
+        assert_eq!(state(), (0, 400));
+        reserve.truncate(800).unwrap();
+        files.set_budget(500, Fullness::Full);
+        assert_eq!(state(), (100, 400));
+        copy.allocate(100).unwrap();
+        assert!(copy.allocate(101).is_err());
+        reserve.truncate(600).unwrap();
+        files.set_budget(500, Fullness::Tight);
+        assert_eq!(state(), (0, 200));
+    }
+}

@@ -1,0 +1,55 @@
+//! `stop-writes-on-bgsave-error no`, which asks the server to accept writes that it cannot save.
+//!
+//! A failed save never stops writes here, and a server that keeps nothing continues in memory when its
+//! disk is full. A server that keeps its data cannot do that, because it would acknowledge writes that
+//! are not in its log. A Redis with `appendonly yes` refuses them too, whatever this setting says.
+//!
+//! Many files and applications set the option as a precaution, and they must still start. So the value
+//! is accepted with a warning while there is space. `CONFIG SET` refuses it only while the disk is
+//! full, when its sender expects writes to resume.
+
+use aryavarth::Fullness;
+use aryavarth_settings::{Config, SetError, Switch};
+
+use crate::server::Server;
+
+const SETTING: &str = "stop-writes-on-bgsave-error";
+
+/// Logs a warning if `config` asks for writes on a full disk, which this server would refuse.
+pub(crate) fn warn_if_unmet(server: &Server, config: &Config) {
+    if is_unmet(server, config) {
+        tracing::warn!(
+            "`{SETTING} no` covers failed saves, but not a full disk: this server acknowledges only \
+             writes that are in its log; see \"A full disk\" in docs/server.md"
+        );
+    }
+}
+
+/// Checks the arguments of a `CONFIG SET`.
+///
+/// # Errors
+/// If they ask for writes to continue, although the disk is full and they will be refused.
+pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
+    if !pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(SETTING.as_bytes())) {
+        return Ok(());
+    }
+    let before = server.config.current();
+    let after = before.after(pairs)?;
+    let is_full = server.data.disk_space().is_ok_and(|space| space.fullness >= Fullness::Tight);
+    if is_full && is_unmet(server, &after) {
+        let why = "the disk is full or nearly full, and this server acknowledges only writes that are \
+                   in its log: delete keys, or free space on the disk";
+        return Err(SetError::Failed { name: SETTING.to_owned(), why: why.to_owned() });
+    }
+    if !is_unmet(server, &before) {
+        warn_if_unmet(server, &after);
+    }
+    Ok(())
+}
+
+/// Whether a Redis with these settings would accept writes on a full disk, while this server does not.
+fn is_unmet(server: &Server, config: &Config) -> bool {
+    config.stop_writes_on_bgsave_error == Switch::No
+        && config.given_appendonly() != Some(Switch::Yes)
+        && !server.transience.is_active()
+}
