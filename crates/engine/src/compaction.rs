@@ -87,7 +87,7 @@ pub enum Effort {
     Shrink,
     /// What is worth the work on a nearly full disk.
     ForWrites,
-    /// Anything at all, because there is no space for removes.
+    /// Anything at all, because garbage has taken the space for updates or removes.
     ForRemoves,
 }
 

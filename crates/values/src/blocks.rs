@@ -35,7 +35,7 @@ pub use self::unpack::{each_element, elements_in, find};
 use crate::elements::{ElementRef, Part, suffix};
 
 /// Maximum length of the suffix and the value of an element in a block, in bytes.
-const LONGEST_ITEM: usize = u8::MAX as usize;
+pub const LONGEST_ITEM: usize = u8::MAX as usize;
 /// Shorter suffixes are those of owners and states, which change more often than their neighbours.
 const SHORTEST_SUFFIX: usize = 8;
 /// Maximum length of a block, in bytes.

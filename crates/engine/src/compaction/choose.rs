@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Compactor, Effort};
 use crate::compression::Dictionary;
 use crate::ids::{SegmentId, Sequence};
+use crate::log::reserve::TOLERATED_TOMBSTONES;
 use crate::log::{Segment, Segments};
 use crate::manifest::Role;
 use crate::options::Options;
@@ -14,8 +15,7 @@ use crate::options::Options;
 pub(super) const IDLE_TRIGGER: u64 = 8;
 /// Percentage of tombstones in the log at which old segments are rewritten to get rid of them.
 const TOMBSTONE_TRIGGER: u64 = 10;
-/// The same as a fraction of the log (one in this many), if disk space is short.
-const SHORT_TOMBSTONES: u64 = 256;
+/// The same as a fraction of the log (one in this many), for a full compaction.
 const FULL_TOMBSTONES: u64 = 4;
 /// More small segments than this are merged. A segment is small if it has less than a quarter of
 /// its size.
@@ -154,7 +154,7 @@ impl Survey {
         }
         let length = self.records_length();
         let allowed = match effort {
-            Effort::ForWrites | Effort::ForRemoves => length / SHORT_TOMBSTONES,
+            Effort::ForWrites | Effort::ForRemoves => length / TOLERATED_TOMBSTONES,
             Effort::Full | Effort::Gather | Effort::Shrink => length / FULL_TOMBSTONES,
             Effort::Busy | Effort::Idle => {
                 length * TOMBSTONE_TRIGGER / 100 + compactor.segments.usual_size() / 4

@@ -50,7 +50,8 @@ impl Survivors {
         compactor: &Compactor,
         Victim { segment: victim, output }: &Victim,
     ) -> Result<Option<u64>> {
-        if !compactor.segments.may_truncate(victim) {
+        // Copies would only use up the reserve if the segment cannot be truncated afterwards.
+        if !compactor.segments.may_truncate(victim) || !reclaim::wait_for_slow_readers() {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
         let open = self.output.as_ref().map(|open| &*open.segment);
@@ -99,10 +100,15 @@ impl Survivors {
             Scanner::new(victim, &*file, part.start.max(victim.data_start()), part.end);
         let mut origins = Origins::default();
         let mut copied = 0;
+        let copied_tail = self.copied_tail.filter(|(segment, _)| *segment == victim.id);
+        let copied_from = copied_tail.map_or(u64::MAX, |(_, offset)| offset);
         loop {
             match scanner.step()? {
                 Step::Record { offset, record, .. } => {
                     let (from, origin) = (victim.location(offset), origins.next(&record));
+                    if record.kind == Kind::Remove && offset >= copied_from {
+                        continue;
+                    }
                     let decision = Decision::about(compactor, &record, origin, from, floor)?;
                     copied += self.copy(compactor, &record, decision)?;
                 }
@@ -121,6 +127,7 @@ impl Survivors {
         self.flush(compactor)?;
         self.make_durable(compactor)?;
         if is_held() || self.missed || !reclaim::wait_for_slow_readers() {
+            self.copied_tail = Some((victim.id, part.start.min(copied_from)));
             return full();
         }
         assert!(
@@ -133,11 +140,14 @@ impl Survivors {
     }
 }
 
-/// Maximum length of a part, which must fit on the disk even if all its records are live.
+/// Returns the maximum length of a part. It must fit on the disk even if all its records are live,
+/// and if concurrent writes take all the space that they may: a part that is only half copied frees
+/// nothing.
 fn space_for_a_part(compactor: &Compactor) -> u64 {
-    let free = compactor.segments.disk.free_space(compactor.segments.names.folder()).unwrap_or(0);
+    // If there is too little space, the reserve takes what the previous part has freed.
+    let _ = compactor.segments.restore_reserve(0);
     // The file system needs some space for itself.
-    ((free + compactor.segments.reserve.left_for_compaction()) / 4 * 3).max(LEAST)
+    (compactor.segments.reserve.assured_for_compaction() / 4 * 3).max(LEAST)
 }
 
 /// Offsets at which the victim can be split, in ascending order and not too close to each other.

@@ -6,7 +6,7 @@ use super::{Compacted, Compactor, Effort};
 use crate::error::{Error, Result};
 use crate::keyspaces::blind;
 use crate::log::Segment;
-use crate::log::reserve::{Claim, Use};
+use crate::log::reserve::{Claim, Fullness};
 use crate::reclaim;
 use crate::replicated::LockedLogs;
 
@@ -63,6 +63,11 @@ impl Compactor {
     /// Frees space if the disk is nearly full. A store that saves space also keeps some for its
     /// next checkpoint: without one, opening needs memory for all tombstones in the log.
     pub fn keep_space(&self) {
+        let is_backlogged = || self.segments.reserve.fullness() == Fullness::Backlogged;
+        if is_backlogged() {
+            // Writers are waiting. After a failure, this is tried again in the next round.
+            let _ = self.make_space(Effort::ForRemoves, || !is_backlogged());
+        }
         let mut wanted = 0;
         if self.saves_space() {
             self.segments.fit_to_volume();
@@ -79,21 +84,24 @@ impl Compactor {
         }
     }
 
+    /// Compacts the log until `write` succeeds, or until there is nothing left to free.
     #[cold]
     fn compact_and_write<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
-        let (reserve, mut attempts) = (&self.segments.reserve, 1);
+        let reserve = &self.segments.reserve;
+        let mut attempts = 1;
         loop {
-            reserve.note_compaction(Use::Some);
-            let pass = self.make_space(Effort::ForRemoves, || reserve.takes_removes())?;
+            let mut outcome = None;
+            let pass = self.make_space(Effort::ForRemoves, || {
+                outcome = Some(write()).filter(|it| !matches!(it, Err(Error::DiskFull { .. })));
+                outcome.is_some()
+            })?;
+            if let Some(outcome) = outcome {
+                return outcome;
+            }
             let releases = reserve.releases_for_compaction();
-            if !reserve.takes_removes() {
-                if pass != Pass::Blocked {
-                    // Another thread may have rewritten the last stale segment.
-                    self.await_removed_files();
-                }
-                reserve.note_compaction(Use::None);
-                // Undoes that if enough space has become free since the pass.
-                let _ = self.segments.restore_reserve(0);
+            if pass != Pass::Blocked {
+                // Another thread may have rewritten the last stale segment.
+                self.await_removed_files();
             }
             let written = write();
             let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))
@@ -110,8 +118,8 @@ impl Compactor {
     ///
     /// # Errors
     /// As [`run_background`](Compactor::run_background), but without errors for a full disk.
-    pub fn make_space(&self, effort: Effort, is_enough: impl Fn() -> bool) -> Result<Pass> {
-        let is_done = || {
+    pub fn make_space(&self, effort: Effort, mut is_enough: impl FnMut() -> bool) -> Result<Pass> {
+        let mut is_done = || {
             // If there is too little space, this is tried again later.
             let _ = self.segments.restore_reserve(0);
             is_enough()
@@ -135,9 +143,16 @@ impl Compactor {
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(Pass::Blocked) };
         self.count_originals_as_stale();
+        if self.is_futile(effort) {
+            return Ok(Pass::Over);
+        }
         self.end_stale_segments(&mut survivors, |segment: &Segment| {
             let usage = segment.usage();
-            (usage.stale + usage.tombstones) * STALE_PART > segment.records_length()
+            let garbage = usage.stale + usage.tombstones;
+            match effort {
+                Effort::ForRemoves => garbage > 0,
+                _ => garbage * STALE_PART > segment.records_length(),
+            }
         })?;
         drop(survivors);
         if self.replicas.in_use() {
@@ -145,7 +160,7 @@ impl Compactor {
         }
         // The second pass can drop tombstones that were needed for older segments.
         for _ in 0..2 {
-            let pass = self.rewrite_until(effort, &is_done)?;
+            let pass = self.rewrite_until(effort, &mut is_done)?;
             if pass != Pass::Over {
                 return Ok(pass);
             }
@@ -155,6 +170,13 @@ impl Compactor {
             survivors.seal(&self.segments)?;
         }
         Ok(Pass::Over)
+    }
+
+    /// Whether so little garbage is left that a write which does not fit now would not fit after
+    /// compaction either. Without this check, each such write would rewrite much of the log.
+    fn is_futile(&self, effort: Effort) -> bool {
+        self.segments.reserve.divide(self.segments.shares(0));
+        effort == Effort::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
     /// The space of a deleted file is freed after its last reader has left. First wait for readers
@@ -182,13 +204,16 @@ impl Compactor {
         !self.lacks_space() && free.is_ok_and(|free| free / 2 >= segment.end())
     }
 
-    fn rewrite_until(&self, effort: Effort, is_done: &impl Fn() -> bool) -> Result<Pass> {
+    fn rewrite_until(&self, effort: Effort, is_done: &mut impl FnMut() -> bool) -> Result<Pass> {
         let newest = self.segments.all().last().map(|segment| segment.id);
         let mut too_large = Vec::new();
         while !self.signals.is_stopping() {
             let Some(mut survivors) = self.maintenance.lock_soon() else {
                 return Ok(Pass::Blocked);
             };
+            if self.is_futile(effort) {
+                break;
+            }
             let survey = Survey::of(&self.segments).without(&too_large);
             let Some(victim) = survey.choose(self, survivors.output(), effort, newest) else {
                 break;

@@ -40,6 +40,9 @@ pub struct Survivors {
     /// Whether a key got another record while its value was copied with the deadline of the
     /// previous one. The new record may refer to the same value.
     pub(super) missed: bool,
+    /// A segment, and the offset from which its records were copied although a reader then prevented
+    /// its truncation. The next attempt must not use the reserve for the same tombstones again.
+    pub(super) copied_tail: Option<(SegmentId, u64)>,
     pub(super) compressor: Compressor,
 }
 
@@ -52,6 +55,7 @@ impl Default for Survivors {
             scratch: Vec::new(),
             moves: Vec::new(),
             missed: false,
+            copied_tail: None,
             compressor: Compressor::default(),
         }
     }

@@ -50,23 +50,6 @@ pub enum Effect<'a> {
     Remove,
 }
 
-#[cfg_attr(not(feature = "server"), doc(hidden))]
-impl Effect<'_> {
-    /// The bit in the second byte of a [block](ValueTag::BLOCK) whose last change has removed elements.
-    pub const AFTER_REMOVAL: u8 = 0x40;
-
-    /// Whether it removes a key or elements. A full disk still accepts such effects.
-    #[inline]
-    pub fn only_removes(self) -> bool {
-        match self {
-            Effect::Set { value: [_, flags, ..], tag: ValueTag::BLOCK, .. } => {
-                flags & Effect::AFTER_REMOVAL != 0
-            }
-            effect => effect == Effect::Remove,
-        }
-    }
-}
-
 /// An operation of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
@@ -109,7 +92,7 @@ impl Draft for Operation<'_> {
     }
 
     fn claim(&self) -> Claim {
-        if self.effect.only_removes() { Claim::Remove } else { Claim::Growth }
+        if self.effect == Effect::Remove { Claim::Remove } else { Claim::Growth }
     }
 
     fn encoded_length(&self) -> u64 {
@@ -140,6 +123,9 @@ pub struct Active {
     pub offset: u64,
     file: Arc<dyn DiskFile>,
     allocated: u64,
+    /// The claim under which the file was last extended. A write with a weaker claim must not fill
+    /// the space that was allocated ahead, or live data would gradually replace the reserve.
+    claim: Claim,
 }
 
 impl Active {
@@ -147,7 +133,7 @@ impl Active {
     pub fn new(segment: Arc<Segment>) -> Active {
         let file = segment.file();
         let (offset, allocated) = (segment.end(), file.length());
-        Active { segment, file, offset, allocated }
+        Active { segment, file, offset, allocated, claim: Claim::Growth }
     }
 
     /// The offset up to which records may be written. A segment created for one large batch is
@@ -187,7 +173,7 @@ impl Active {
     pub fn extend(&mut self, end: u64, segments: &Segments, claim: Claim) -> Result<()> {
         let capacity = self.segment.capacity;
         let end = (end + BEYOND).min(capacity);
-        if end <= self.allocated {
+        if end <= self.allocated && claim >= self.claim {
             return Ok(());
         }
         let step = MAX_AHEAD.min(segments.size_limit() / 4);
@@ -201,12 +187,14 @@ impl Active {
             _ if segments.reserve.is_short() => &attempts[2..],
             _ => &attempts[..],
         };
-        for (length, claim) in attempts {
-            match segments.extend(&self.segment, &*self.file, *length, *claim) {
+        for &(length, claim) in attempts {
+            let length = length.max(self.allocated);
+            match segments.extend(&self.segment, &*self.file, length, claim) {
                 Err(Error::DiskFull { .. }) => {}
                 extended => {
                     extended?;
-                    self.allocated = *length;
+                    self.allocated = length;
+                    self.claim = claim;
                     return Ok(());
                 }
             }
@@ -300,10 +288,11 @@ impl Appender {
     pub fn append<D: Draft>(
         &mut self,
         drafts: &[D],
+        claim: Claim,
         mut placed: impl FnMut(usize, &Arc<Segment>, Placed),
     ) -> Result<Sequence> {
         self.segments.fence.check()?;
-        self.make_room(drafts)?;
+        self.make_room(drafts, claim)?;
         let active = self.active.as_mut().expect("there is room in the active segment");
         let (segment, start) = (&Arc::clone(&active.segment), active.offset);
         let (mut sequence, mut offset, synced) = (self.next_sequence, start, segment.synced());
@@ -330,9 +319,8 @@ impl Appender {
         Ok(Sequence(sequence.0 - 1))
     }
 
-    fn make_room<D: Draft>(&mut self, drafts: &[D]) -> Result<()> {
+    fn make_room<D: Draft>(&mut self, drafts: &[D], claim: Claim) -> Result<()> {
         let length = check_batch(drafts.iter().map(Draft::encoded_length))?;
-        let claim = claim_of(drafts);
         let fits = |active: &Active| active.offset + length + BEYOND <= active.room(&self.segments);
         if !self.active.as_ref().is_some_and(fits) {
             self.rotate(HEADER_LENGTH + length + BEYOND, claim)?;
@@ -397,7 +385,7 @@ impl Appender {
     }
 }
 
-/// How much of the reserved space a batch may use if the disk is full.
+/// Returns the claim that follows from the records of a batch alone.
 pub fn claim_of<D: Draft>(drafts: &[D]) -> Claim {
     drafts.iter().map(Draft::claim).min().unwrap_or(Claim::Growth)
 }

@@ -1,18 +1,33 @@
-//! Reserves disk space for removes, compaction and the manifest.
+//! Reserves disk space, so that a store on a full disk can still be emptied.
+//!
+//! Freeing space needs space: a remove appends a record, and compaction copies live records before
+//! it deletes a segment. The store therefore keeps a file without content, which it truncates when
+//! nothing else is free. The file grows back before any other file of the store may grow.
 //!
 //! ```text
-//!  volume:  log, checkpoint, … │ free │ reserve: manifest │ compaction │ removes
-//!           writes that grow the store ─▶│      ◀── shrinks when nothing else is free ──
+//!  volume:  log, checkpoint, … │ free │ updates │ removes │ compaction │ manifest
+//!                                     └────────────── the reserve ───────────────┘
 //! ```
 //!
-//! The reserve is a file without content. When the disk is full, the file is truncated, and an
-//! operation that must not fail uses the space. The file grows back as soon as there is space,
-//! before any other file may grow. So keys can always be removed from a full store, and compaction
-//! always has the space to free more.
+//! Each write has a [`Claim`], which says how far into the reserve it may reach. Whether the write
+//! is accepted depends only on the *spare* space, which is the free space and the reserve together,
+//! and on the *garbage* that compaction can free. No permission is remembered between writes.
 //!
 //! # Invariants
 //! - The file has no content. After a crash it may be missing, shorter or longer.
-//! - A write that grows the store is accepted only while the reserve is complete.
+//! - A write that grows the store is accepted only while the reserve is complete, and an update
+//!   leaves the share for removes. So live data does not occupy that share, except for a
+//!   [`Claim::Remainder`] until the data that it replaces has been removed.
+//! - A remove leaves compaction its share, or half of the spare space and the garbage together if
+//!   that is less. A remove creates at least as much garbage as it writes, so no number of removes
+//!   lowers this limit, and compaction never plans to use more than the limit.
+//!
+//! It follows that compaction can always continue, and that it gives back all that removes have
+//! taken. Once it has done so, a remove can use half of the spare space again. This also holds for a
+//! store that never had a complete reserve, such as a copy on a volume that is barely large enough.
+//!
+//! Compaction cannot move a value that is larger than its share, or free what precedes that value in
+//! its segment. As the one exception to the limit, the removal of such a value may use that share.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -25,11 +40,15 @@ use crate::names::Names;
 
 /// Allocation unit of file systems, in bytes.
 const BLOCK: u64 = 4 << 10;
-/// Minimum reserve for removes, and for compaction. A new segment and its first records take a few
-/// blocks.
+/// Minimum size of each share, in bytes. A new segment and its first records take a few blocks.
 const MIN_SHARE: u64 = 4 * BLOCK;
-/// Maximum reserve for removes, in bytes.
-const MAX_FOR_REMOVES: u64 = 256 << 20;
+/// Maximum share for removes, in bytes.
+const MAX_FOR_REMOVES: u64 = 192 << 20;
+/// Maximum share for updates, in bytes.
+const MAX_FOR_UPDATES: u64 = 64 << 20;
+/// Tombstones count as garbage once they are more than one in this many bytes of the log. Dropping
+/// them may require rewriting all segments.
+pub const TOLERATED_TOMBSTONES: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the file.
@@ -45,72 +64,108 @@ pub enum Fullness {
     /// There is space for a few more writes that grow the store. Leaders of replicated logs refuse
     /// such writes from here on, so that every replica has space for the writes that were accepted.
     Tight,
-    /// Writes that grow the store are refused. Removes still work.
+    /// Writes that grow the store are refused. Updates and removes use the reserve.
     Full,
+    /// Live data has used up the share for updates, so only removes are accepted.
+    Exhausted,
+    /// Garbage has taken so much of the reserve that writers should wait for compaction.
+    Backlogged,
 }
 
-/// The purpose for which space is needed. Each must leave the space reserved for the later ones.
+/// The purpose for which disk space is needed, which decides how much of the reserve may be used.
+/// Later variants may use more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// Writes that grow the store. They may not use the reserve.
+    /// A write that adds data. It may not use the reserve.
     Growth,
-    /// Removes, and entries of replicated logs. The leader checks for space before it creates
-    /// entries.
+    /// A write that changes existing data and may add a little, such as a deadline.
+    Update,
+    /// A copy of the part of some data that remains, written so that the whole can be removed
+    /// afterwards. It always leaves space for that removal.
+    Remainder,
+    /// A write after which the store has no more live data than before. Entries of replicated logs
+    /// also have this claim, because their leader has checked the space.
     Remove,
     /// Compaction, and the states of replicated logs.
     Compaction,
+    /// A new version of the manifest.
     Manifest,
 }
 
 /// How the reserve is divided, in bytes. It depends on the size of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shares {
+    updates: u64,
     removes: u64,
     compaction: u64,
     manifest: u64,
     /// Not reserved. The disk is nearly full if less than this is free.
     margin: u64,
+    /// Bytes of the log that compaction can free.
+    garbage: u64,
 }
 
 impl Shares {
-    /// The shares for a log of `log` bytes in `segments` segments of at most `segment_size` bytes.
-    pub fn of(log: u64, segments: u64, segment_size: u64) -> Shares {
+    /// Returns the shares for a log of `log` bytes, of which `garbage` can be freed, in `segments`
+    /// segments of at most `segment_size` bytes.
+    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> Shares {
         let part = |share: u64| (log / share).max(MIN_SHARE);
         Shares {
+            updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
             // If this is less than a segment, compaction rewrites segments in parts.
             compaction: part(16).min(segment_size.max(MIN_SHARE)),
             manifest: 4 * BLOCK + 32 * segments,
             margin: part(32).min(MAX_MARGIN),
+            garbage,
         }
     }
 
     /// The total size, rounded up so that it seldom changes while the log grows.
     pub fn total(&self) -> u64 {
-        let total = self.removes + self.compaction + self.manifest;
+        let total = self.updates + self.removes + self.compaction + self.manifest;
         total.next_multiple_of((total / 8).next_power_of_two().max(BLOCK)).min(CAPACITY)
     }
 
-    /// The space that `claim` must leave.
-    fn left_by(&self, claim: Claim, compaction: Use) -> u64 {
+    /// Returns the space that no remove takes from compaction.
+    fn kept_for_compaction(&self, spare: u64) -> u64 {
+        self.compaction.min((spare + self.garbage).saturating_sub(self.manifest) / 2)
+    }
+
+    /// Returns how much of the `spare` space a write with this claim must leave.
+    fn left_by(&self, claim: Claim, spare: u64) -> u64 {
+        let compaction = self.kept_for_compaction(spare);
         match claim {
             Claim::Growth => self.total(),
-            Claim::Remove if compaction == Use::None => self.manifest,
-            Claim::Remove => self.compaction + self.manifest,
+            Claim::Update => self.manifest + self.compaction + self.removes,
+            Claim::Remainder => self.manifest + compaction.max(self.compaction / 2),
+            Claim::Remove => self.manifest + compaction,
             Claim::Compaction => self.manifest,
             Claim::Manifest => 0,
         }
     }
-}
 
-/// Whether compaction needs its share.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Use {
-    /// It does, or may.
-    #[default]
-    Some,
-    /// Compaction has just found nothing to free.
-    None,
+    /// Returns how much of the `spare` space a write with this claim may use.
+    fn room(&self, claim: Claim, spare: u64) -> u64 {
+        spare.saturating_sub(self.left_by(claim, spare))
+    }
+
+    /// Whether compaction would add noticeably to the `spare` space.
+    fn is_worth_compacting(&self, spare: u64) -> bool {
+        self.garbage > self.updates.min(spare) / 4
+    }
+
+    /// Returns the state of a disk on which the store cannot grow.
+    fn shortage(&self, spare: u64) -> Fullness {
+        let room = self.room(Claim::Update, spare);
+        if room < self.updates / 2 && self.is_worth_compacting(spare) {
+            Fullness::Backlogged
+        } else if room == 0 {
+            Fullness::Exhausted
+        } else {
+            Fullness::Full
+        }
+    }
 }
 
 /// Whether the reserve released space.
@@ -126,22 +181,12 @@ pub enum Released {
 struct State {
     file: Option<Arc<dyn DiskFile>>,
     shares: Shares,
-    compaction: Use,
     releases_for_compaction: u64,
 }
 
 impl State {
     fn held(&self) -> u64 {
         self.file.as_ref().map_or(0, |file| file.length())
-    }
-
-    fn left_by(&self, claim: Claim) -> u64 {
-        self.shares.left_by(claim, self.compaction)
-    }
-
-    fn takes_removes(&self, compaction: Use) -> bool {
-        let left = self.held().saturating_sub(self.shares.left_by(Claim::Remove, compaction));
-        left >= self.shares.removes / 2
     }
 }
 
@@ -193,9 +238,6 @@ impl Reserve {
             let file = state.file.as_ref().expect("it was made if it was missing");
             self.resize(&**file, now.total(), soon.total())
         });
-        if state.takes_removes(Use::Some) {
-            state.compaction = Use::Some;
-        }
         self.is_short.store(state.held() < now.total(), Ordering::Release);
         drop(state);
         self.look();
@@ -222,19 +264,39 @@ impl Reserve {
         Err(Error::DiskFull { path: self.path.clone() })
     }
 
-    /// Whether `claim` can use `bytes`, free or reserved, and still leave the space reserved for
-    /// others.
-    pub fn affords(&self, claim: Claim, bytes: u64) -> bool {
-        let mut state = self.state();
-        let _ = self.open(&mut state, Missing::Leave);
-        let free = self.disk.free_space(&self.folder).unwrap_or(0);
-        claim == Claim::Manifest || state.held() + free >= state.left_by(claim) + bytes
+    fn free(&self) -> u64 {
+        self.disk.free_space(&self.folder).unwrap_or(0)
     }
 
-    /// Records whether compaction needs its share. If not, removes may use it until half of their
-    /// own is restored.
-    pub fn note_compaction(&self, compaction: Use) {
-        self.state().compaction = compaction;
+    /// Returns the shares, and the spare space in bytes.
+    fn measure(&self) -> (Shares, u64) {
+        let mut state = self.state();
+        let _ = self.open(&mut state, Missing::Leave);
+        (state.shares, state.held() + self.free())
+    }
+
+    /// Returns how many bytes, free or reserved, a write with this claim may use now.
+    pub fn room(&self, claim: Claim) -> u64 {
+        let (shares, spare) = self.measure();
+        shares.room(claim, spare)
+    }
+
+    /// Returns how many bytes a write with this claim could use if the disk had no free space.
+    pub fn reserved_room(&self, claim: Claim) -> u64 {
+        let (shares, spare) = self.measure();
+        shares.room(claim, spare.min(shares.total()))
+    }
+
+    /// Returns how many bytes compaction can rely on, whatever is written concurrently.
+    pub fn assured_for_compaction(&self) -> u64 {
+        let (shares, spare) = self.measure();
+        shares.kept_for_compaction(spare).min(shares.room(Claim::Compaction, spare))
+    }
+
+    /// Whether compaction would add noticeably to the room for updates and removes.
+    pub fn is_worth_compacting(&self) -> bool {
+        let (shares, spare) = self.measure();
+        shares.is_worth_compacting(spare)
     }
 
     /// Releases about `bytes` for `claim`.
@@ -243,7 +305,8 @@ impl Reserve {
         if self.open(&mut state, Missing::Leave).is_err() {
             return Released::Nothing;
         }
-        let (held, left) = (state.held(), state.left_by(claim));
+        let held = state.held();
+        let left = state.shares.left_by(claim, held + self.free());
         let Some(file) = state.file.as_ref().filter(|_| held > left) else {
             return Released::Nothing;
         };
@@ -281,17 +344,22 @@ impl Reserve {
 
     /// Whether at least half of the share for removes is left.
     pub fn takes_removes(&self) -> bool {
-        let state = self.state();
-        state.takes_removes(state.compaction)
+        let (shares, spare) = self.measure();
+        shares.room(Claim::Remove, spare) >= shares.removes / 2
     }
 
     /// How full the disk is. Always asks the file system.
     pub fn look(&self) -> Fullness {
-        let margin = self.state().shares.margin;
-        let free = self.disk.free_space(&self.folder).unwrap_or(0);
+        let state = self.state();
+        let shares = state.shares;
+        let held = state.held();
+        let free = self.free();
+        drop(state);
+        let margin = shares.margin;
         let refused = self.refused.load(Ordering::Relaxed);
         let fullness = match () {
-            () if self.is_short() || free < refused => Fullness::Full,
+            () if self.is_short() => shares.shortage(held + free),
+            () if free < refused => Fullness::Full,
             () if free < margin => Fullness::Tight,
             () if free < 3 * margin => Fullness::Nearly,
             () => Fullness::Ample,
@@ -310,12 +378,6 @@ impl Reserve {
         self.state().held()
     }
 
-    /// Bytes that compaction may take from the reserve.
-    pub fn left_for_compaction(&self) -> u64 {
-        let state = self.state();
-        state.held().saturating_sub(state.left_by(Claim::Compaction))
-    }
-
     /// Whether some of the reserve is in use.
     pub fn is_short(&self) -> bool {
         self.is_short.load(Ordering::Acquire)
@@ -328,6 +390,7 @@ impl Reserve {
             Err(Error::DiskFull { .. }) => self.refused.store(bytes, Ordering::Relaxed),
             Err(_) => {}
         }
+        self.look();
     }
 }
 
@@ -336,4 +399,27 @@ impl Reserve {
 enum Missing {
     Create,
     Leave,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removes_of_any_size_never_lower_the_space_that_is_kept_for_compaction() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let mut shares = Shares::of(random.u64(..4 << 30), 0, 10, 64 << 20);
+            // The reserve may never have been complete.
+            let mut spare = random.u64(shares.manifest..=shares.total());
+            let kept = shares.kept_for_compaction(spare);
+            for _ in 0..50 {
+                let written = random.u64(..=shares.room(Claim::Remove, spare));
+                spare -= written;
+                shares.garbage += written + random.u64(..=written);
+                assert!(shares.kept_for_compaction(spare) >= kept);
+                assert!(shares.room(Claim::Compaction, spare) >= kept);
+            }
+        }
+    }
 }

@@ -7,7 +7,7 @@ use super::codec::{Dead, State};
 use super::write::{LockedLogs, RecordDraft, Written, write};
 use crate::error::Result;
 use crate::ids::{Sequence, ShardId};
-use crate::log::append::Placed;
+use crate::log::append::{Placed, claim_of};
 use crate::log::commit::Change;
 use crate::log::{Effect, Operation, Segment};
 use crate::manifest::Role;
@@ -54,7 +54,7 @@ impl LockedLogs<'_> {
         };
         records.extend(operations.clone().map(effect));
         let (mut written, mut changes) = (None, Vec::new());
-        self.appender.append(&records, |number, segment, placed| {
+        self.appender.append(&records, claim_of(&records), |number, segment, placed| {
             let Placed { offset, length, sequence } = placed;
             if let Some(effect) = number.checked_sub(states.len()) {
                 let Operation { keyspace, key, effect } = effects.operation(effect);

@@ -8,7 +8,7 @@ use super::codec::{ENTRY_HEADER_LENGTH, STATE_KEY};
 use super::tables::{Replicas, Tables};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
-use crate::log::append::{Draft, check_batch};
+use crate::log::append::{Draft, check_batch, claim_of};
 use crate::log::reserve::Claim;
 use crate::log::{Appender, Segment};
 use crate::record::{Batch, Kind, Record, encoded_length};
@@ -79,7 +79,7 @@ pub(super) struct Written {
 
 pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Result<Written> {
     let mut written: Option<Written> = None;
-    appender.append(records, |_, segment, placed| match &mut written {
+    appender.append(records, claim_of(records), |_, segment, placed| match &mut written {
         Some(written) => written.length += placed.length,
         None => {
             written = Some(Written {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, UnixMillis, ValueTag};
+use crate::log::reserve::Claim;
 use crate::log::{Effect, Operation};
 use crate::store::conditional::Expected;
 use crate::store::requirement::{Requirement, Requirements};
@@ -29,6 +30,8 @@ pub struct WriteBatch {
     requirements: Vec<Requirement>,
     /// The end of the last bytes that are not in the order of their operations.
     moved_end: usize,
+    /// What the caller has declared about the effect of the batch on the size of the store.
+    claim: Option<Claim>,
 }
 
 /// Identifies an open store in this process.
@@ -244,6 +247,7 @@ impl WriteBatch {
         self.requirements.clear();
         self.bytes.clear();
         self.moved_end = 0;
+        self.claim = None;
     }
 
     /// Operation `number`, from 0, as it is written through the default keyspace.
@@ -303,6 +307,33 @@ impl WriteBatch {
 
     pub(crate) fn to_vec(&self) -> Vec<Operation<'_>> {
         self.operations().collect()
+    }
+}
+
+/// The use of the reserve on a full disk. The store cannot know whether a new value is a smaller
+/// version of the old one, or part of something that shrinks as a whole, so the caller declares it.
+/// Only `KvStore::write_unsynced` and `KvStore::append` consider the declaration.
+#[cfg_attr(not(feature = "server"), doc(hidden))]
+impl WriteBatch {
+    /// Declares the claim of the operations that are added next. The batch as a whole has the weakest
+    /// claim of its parts.
+    #[inline]
+    pub fn declare(&mut self, claim: Claim) {
+        let earlier = self.claim.filter(|_| !self.is_empty());
+        self.set_claim(earlier.map_or(claim, |earlier| earlier.min(claim)));
+    }
+
+    /// Declares the claim of the whole batch, in place of all earlier declarations.
+    #[inline]
+    pub fn set_claim(&mut self, claim: Claim) {
+        self.claim = Some(claim.min(Claim::Remove));
+    }
+
+    /// Returns the declared claim. A batch that only removes keys needs no declaration.
+    pub fn claim(&self) -> Claim {
+        let only_removes =
+            self.operations.iter().all(|it| matches!(it.effect, StoredEffect::Remove));
+        if only_removes { Claim::Remove } else { self.claim.unwrap_or(Claim::Growth) }
     }
 }
 

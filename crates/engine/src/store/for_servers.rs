@@ -16,7 +16,7 @@ use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::misses::Misses;
-use crate::log::reserve::Fullness;
+use crate::log::reserve::{Claim, Fullness};
 use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
@@ -221,7 +221,7 @@ impl KvStore {
             return self.write(batch);
         }
         batch.check_store(self.open.identity)?;
-        self.core().writer.write_unsynced(&batch.to_vec())
+        self.core().writer.write_unsynced(&batch.to_vec(), batch.claim())
     }
 }
 
@@ -264,13 +264,20 @@ impl KvStore {
     /// How full the disk is. Cheap enough to call before each write.
     pub fn fullness(&self) -> Fullness {
         let core = self.core();
-        if core.options.maintenance != Maintenance::Background
-            && core.contents.segments.reserve.is_short()
-        {
-            // Without a maintenance thread, the reserve is restored here.
-            let _ = core.contents.segments.restore_reserve(0);
+        let segments = &core.contents.segments;
+        if core.options.maintenance == Maintenance::Background {
+            return segments.reserve.fullness();
         }
-        core.contents.segments.reserve.fullness()
+        // Without a maintenance thread, the reserve is restored here, and waiting frees nothing.
+        if segments.reserve.is_short() {
+            let _ = segments.restore_reserve(0);
+        }
+        segments.reserve.fullness().min(Fullness::Exhausted)
+    }
+
+    /// Returns how many bytes a write with this claim could use if the disk had no free space.
+    pub fn reserved_room(&self, claim: Claim) -> u64 {
+        self.contents().segments.reserve.reserved_room(claim)
     }
 
     /// Whether there is space for removes and entries of replicated logs.

@@ -17,7 +17,6 @@ use std::mem::ManuallyDrop;
 
 use crate::error::Result;
 use crate::ids::Sequence;
-use crate::log::append::claim_of;
 use crate::log::commit::Change;
 use crate::reclaim::pin;
 use crate::store::batch::WriteBatch;
@@ -51,12 +50,14 @@ impl BatchWriter {
         let operations = batch.to_vec();
         self.check_operations(&operations)?;
         assert!(!self.replicas.in_use(), "replicated logs have the store for themselves");
+        let claim = batch.claim();
         self.compactor.with_space(
-            || claim_of(&operations),
+            || claim,
             || {
                 let guard = pin();
                 let retirements = self.contents.segments.retirements();
-                let seen = self.look_up(&guard, &operations)?;
+                let mut seen = self.look_up(&guard, &operations)?;
+                seen.claim = claim;
                 let mut appender = self.log_end.lock();
                 let last = self.append(&mut appender, &operations, &seen)?;
                 let (changes, values) = (appender.changes.clone(), ManuallyDrop::new(seen.values));

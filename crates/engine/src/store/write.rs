@@ -68,6 +68,8 @@ pub(super) struct Lookup {
     keys: SeenKeys,
     /// Held until the batch is applied.
     pub(super) values: HeldValues,
+    /// How much of the reserve the batch may use.
+    pub(super) claim: Claim,
 }
 
 impl BatchWriter {
@@ -84,7 +86,7 @@ impl BatchWriter {
     /// Appends a batch. On return it is applied, and as durable as the options require.
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
-            let last = self.write_unsynced(operations)?;
+            let last = self.write_unsynced(operations, claim_of(operations))?;
             return self.sync_if_asked().map(|()| last);
         }
         self.admitted(|| claim_of(operations), || self.write_synced(operations))
@@ -102,14 +104,18 @@ impl BatchWriter {
     }
 
     /// Appends a batch and applies it without waiting for the disk.
-    pub fn write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
-        self.admitted(|| claim_of(operations), || self.try_to_write_unsynced(operations))
+    pub fn write_unsynced(&self, operations: &[Operation<'_>], claim: Claim) -> Result<Sequence> {
+        self.admitted(|| claim, || self.try_to_write_unsynced(operations, claim))
     }
 
-    fn try_to_write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
+    fn try_to_write_unsynced(
+        &self,
+        operations: &[Operation<'_>],
+        claim: Claim,
+    ) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = self.look_up(&guard, operations)?;
+        let seen = Lookup { claim, ..self.look_up(&guard, operations)? };
         let mut appender = self.log_end.lock();
         if !appender.in_flight.is_empty() {
             // Earlier writes wait for a sync before they are applied. This one must not be applied
@@ -277,7 +283,7 @@ impl BatchWriter {
             Some((number, self.hold_value(guard, operation, keys.get(number))?))
         };
         let values = operations.iter().enumerate().filter_map(held).collect();
-        Ok(Lookup { keys, values })
+        Ok(Lookup { keys, values, claim: claim_of(operations) })
     }
 
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
@@ -365,16 +371,31 @@ impl BatchWriter {
             }
             changes.push(change);
         };
+        let claim =
+            if self.unblocks_compaction(operations, seen) { Claim::Compaction } else { seen.claim };
         let last = match seen.values.is_empty() {
-            true => appender.append(operations, note),
+            true => appender.append(operations, claim, note),
             false => {
                 let drafts = seen.values.drafts(operations.iter().copied());
-                appender.append(&drafts.collect::<Vec<DeadlineDraft<'_>>>(), note)
+                appender.append(&drafts.collect::<Vec<DeadlineDraft<'_>>>(), claim, note)
             }
         };
         appender.changes = changes;
         self.user_bytes.fetch_add(user_bytes, Ordering::Relaxed);
         last
+    }
+
+    /// Whether a small batch removes a value that may be too large for compaction to move. Compaction
+    /// may be unable to free anything until that value is gone, so the batch may use its share.
+    fn unblocks_compaction(&self, operations: &[Operation<'_>], seen: &Lookup) -> bool {
+        const MAX_OPERATIONS: usize = 16;
+        let reserve = &self.contents.segments.reserve;
+        if !reserve.is_short() || operations.len() > MAX_OPERATIONS {
+            return false;
+        }
+        let removed = (0..operations.len()).filter_map(|number| seen.keys.get(number).record);
+        let longest = removed.map(|(_, length)| length).max().unwrap_or(0);
+        claim_of(operations) == Claim::Remove && longest > reserve.assured_for_compaction() / 2
     }
 
     /// Appends a batch and applies it at once. Used if writes need not be synced, and during a

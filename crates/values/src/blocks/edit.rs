@@ -6,7 +6,7 @@
 //!                              + x ─▶ b c │ x d e       for a name, or a place within
 //! ```
 
-use aryavarth::{Effect, WriteBatch};
+use aryavarth::WriteBatch;
 
 use super::format::{self, Block, Item};
 use super::pack::{self, key_between};
@@ -84,7 +84,7 @@ impl Edit {
             return Some(Filling::Enough);
         }
         old.splice(at..at + 1, None, &mut self.bytes)?;
-        self.push_after_removal(key);
+        self.records.push(key, block(&self.bytes));
         let low = capacity(key, old.get(at).value) / 4;
         let has_fallen = self.bytes.len() < low && old.length() >= low;
         Some(if has_fallen { Filling::Low } else { Filling::Enough })
@@ -115,16 +115,11 @@ impl Edit {
             let mut suffixes = Vec::new();
             let items = decode(&[left, right], &mut suffixes)?;
             if format::write(&items, capacity, &mut self.bytes) == items.len() {
-                self.push_after_removal(key);
+                self.records.push(key, block(&self.bytes));
                 self.records.remove(next);
             }
         }
         Some(())
-    }
-
-    fn push_after_removal(&mut self, key: &[u8]) {
-        self.bytes[1] |= Effect::AFTER_REMOVAL;
-        self.records.push(key, block(&self.bytes));
     }
 
     fn write(&mut self, key: &[u8], items: &[Item<'_>], capacity: usize) {

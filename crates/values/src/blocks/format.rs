@@ -4,7 +4,7 @@
 //!  count u8 │ flags u8 │ length u8, prefix │ count × (length of middle u8, of value u8) │ elements
 //!
 //!  element   [arrival u16] │ middle │ value        its suffix is prefix │ middle │ zeros
-//!  flags     bit 7: with arrivals; bit 6: the last change was a removal; bits 0-5: number of zeros
+//!  flags     bit 7: with arrivals; bit 6: ignored, but set in old stores; bits 0-5: number of zeros
 //! ```
 //!
 //! So a position in a list takes about two bytes, and a search decodes only the elements that it compares.

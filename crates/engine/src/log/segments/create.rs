@@ -8,7 +8,7 @@ use super::{NEW_SEGMENT, Segments};
 use crate::disk::{Access, DiskFile, Failed};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
-use crate::log::reserve::{Claim, Released, Shares};
+use crate::log::reserve::{Claim, Released, Shares, TOLERATED_TOMBSTONES};
 use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
 use crate::manifest::{Role, SegmentEntry, State};
 use crate::record::Salt;
@@ -70,14 +70,18 @@ impl Segments {
         bytes: u64,
         mut action: impl FnMut() -> Result<T>,
     ) -> Result<T> {
-        if claim != Claim::Growth && self.reserve.is_short() && !self.reserve.affords(claim, bytes)
-        {
+        if claim == Claim::Growth {
+            return action();
+        }
+        self.reserve.divide(self.shares(0));
+        let has_room = || self.reserve.room(claim) >= bytes;
+        if self.reserve.is_short() && !has_room() {
             return Err(Error::DiskFull { path: self.names.folder().to_owned() });
         }
         loop {
             match action() {
                 Err(Error::DiskFull { .. })
-                    if self.reserve.release(claim, bytes) == Released::Some => {}
+                    if has_room() && self.reserve.release(claim, bytes) == Released::Some => {}
                 outcome => return outcome,
             }
         }
@@ -121,8 +125,17 @@ impl Segments {
     /// The shares of the reserve for a log that has grown by `growth` bytes.
     pub fn shares(&self, growth: u64) -> Shares {
         let registry = self.registry();
-        let log: u64 = registry.by_id.values().map(|segment| segment.records_length()).sum();
-        Shares::of(log + growth, registry.by_id.len() as u64, self.usual_size())
+        let mut log = 0;
+        let mut stale = 0;
+        let mut tombstones: u64 = 0;
+        for segment in registry.by_id.values() {
+            let usage = segment.usage();
+            log += segment.records_length();
+            stale += usage.stale;
+            tombstones += usage.tombstones;
+        }
+        let garbage = stale + tombstones.saturating_sub(log / TOLERATED_TOMBSTONES);
+        Shares::of(log + growth, garbage, registry.by_id.len() as u64, self.usual_size())
     }
 
     fn try_to_create(&self, role: Role, capacity: u64, born: Sequence) -> Result<Arc<Segment>> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{
-    Durability, Error, Fullness, KvStore, Maintenance, Options, WriteBatch, verify_directory,
+    Claim, Durability, Error, Fullness, KvStore, Maintenance, Options, WriteBatch, verify_directory,
 };
 use aryavarth_testkit::eventually;
 
@@ -233,9 +233,8 @@ fn a_full_store_without_a_reserve_is_emptied() {
     }
 }
 
-/// Removes that used it again would leave compaction no space, so nothing could be freed any more.
 #[test]
-fn compaction_gets_back_the_share_of_the_reserve_that_a_remove_has_borrowed() {
+fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
     let mut bench = Bench::new(1 << 30, tiny().segment_size(64 << 10));
     (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
     bench.reopen_without_reserve(32 << 10);
@@ -245,6 +244,86 @@ fn compaction_gets_back_the_share_of_the_reserve_that_a_remove_has_borrowed() {
     bench.store.set(key(0), [b'x'; 9000]).unwrap();
     bench.disk.fill();
     bench.empty(count);
+}
+
+/// The old segments stay on the disk while the reader exists, so the removes use all that they may.
+#[test]
+fn removes_that_a_reader_has_stopped_leave_compaction_its_space() {
+    let bench = Bench::new(3 << 20, tiny().segment_size(4 << 20));
+    // Compaction must move one of the large values before it can free anything.
+    let length = |number| if number % 1000 == 999 { 60_000 } else { 10 };
+    let set = |number| bench.store.set(key(number), vec![b'x'; length(number)]);
+    let count = (0..).find(|number| set(*number).is_err()).unwrap();
+    bench.disk.fill();
+    let mut small = shuffled(count).into_iter().filter(|number| length(*number) == 10).peekable();
+    let reader = bench.store.reader();
+    while small.next_if(|number| bench.store.remove(key(*number)).is_ok()).is_some() {}
+    assert!(small.peek().is_some(), "the reserve was never used up");
+    drop(reader);
+    small.for_each(|number| {
+        let removed = bench.store.remove(key(number));
+        let state = || (bench.store.space(), bench.store.stats(), bench.disk.files());
+        assert!(matches!(removed, Ok(true)), "{removed:?} {:?}", state());
+    });
+}
+
+#[test]
+fn a_value_that_compaction_cannot_move_is_removed_when_nothing_else_can_be() {
+    let bench = Bench::new(1 << 30, tiny().segment_size(4 << 20));
+    (0..4000).for_each(|number| bench.store.set(key(number), [b'x'; 50]).unwrap());
+    bench.store.set("large", vec![b'x'; 200_000]).unwrap();
+    bench.disk.fill();
+    // Uses the space that was allocated ahead.
+    (4000..).find(|number| bench.store.set(key(*number), [b'x'; 50]).is_err());
+    let refused = (0..4000).find(|number| bench.store.remove(key(*number)).is_err()).unwrap();
+    assert!(bench.store.remove("large").unwrap());
+    (refused..4000).for_each(|number| assert!(bench.store.remove(key(number)).unwrap()));
+}
+
+#[test]
+fn a_batch_of_removes_may_be_larger_than_their_share() {
+    let bench = Bench::new(4 << 20, tiny().segment_size(4 << 20));
+    let count = bench.fill(400);
+    bench.disk.fill();
+    // The tombstones are about 4 % of the log.
+    for numbers in shuffled(count).chunks(count * 2 / 5) {
+        let mut batch = WriteBatch::new();
+        numbers.iter().for_each(|number| _ = batch.remove(key(*number)));
+        bench.store.write(&batch).unwrap();
+    }
+    assert!(bench.store.is_empty());
+}
+
+/// A remove allocates a little more than it needs.
+#[test]
+fn new_keys_do_not_get_the_space_that_a_remove_has_taken_from_the_reserve() {
+    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
+    let count = bench.fill(0);
+    bench.disk.fill();
+    // The reserve may have been larger than necessary.
+    (0..700).for_each(|number| assert!(bench.store.remove(key(number)).unwrap()));
+    for number in 700..750 {
+        assert!(bench.store.remove(key(number)).unwrap());
+        let added = bench.store.set(key(count + number), "");
+        assert!(matches!(added, Err(Error::DiskFull { .. })), "{number}: {added:?}");
+    }
+}
+
+#[test]
+fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
+    let bench = Bench::new(2 << 20, tiny().segment_size(64 << 10));
+    let count = bench.fill(100);
+    bench.disk.fill();
+    let update = |number| {
+        let mut batch = WriteBatch::new();
+        batch.set(key(number), [b'y'; 100]).set_claim(Claim::Update);
+        bench.store.write_unsynced(&batch)
+    };
+    // These create garbage of many times their share.
+    (0..3000).for_each(|number| _ = update(number % 50).unwrap());
+    let total = (count..).find(|number| update(*number).is_err()).unwrap();
+    assert!((count + 100..count + count / 10).contains(&total), "{count} grew to {total}");
+    bench.empty(total);
 }
 
 #[test]
