@@ -33,6 +33,11 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
+    /// Whether a program with these flags may start while the data exceeds `maxmemory`.
+    pub fn runs_above_limit(self) -> bool {
+        self.contains(Flags::ALLOW_OOM) || self.contains(Flags::NO_WRITES)
+    }
+
     pub(crate) fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
@@ -61,6 +66,11 @@ impl Script {
     pub fn new(body: &[u8]) -> Result<Script, String> {
         let flags = shebang_flags(body)?;
         Ok(Script { sha: sha1_hex(body), body: body.into(), flags })
+    }
+
+    /// Returns the flags that `body` declares, or `None` if it has no valid first line with flags.
+    pub fn flags_of(body: &[u8]) -> Option<Flags> {
+        shebang_flags(body).ok().flatten()
     }
 
     /// The SHA-1 hash of the text, as 40 hexadecimal digits.

@@ -9,7 +9,13 @@ pub enum Special {
     Auth,
     ClientPause,
     ClientUnpause,
+    /// `EVAL` and `EVAL_RO`.
+    Eval,
+    /// `EVALSHA` and `EVALSHA_RO`.
+    EvalSha,
     Exec,
+    /// `FCALL` and `FCALL_RO`.
+    Fcall,
     Hello,
     HimportSet,
     Multi,
@@ -24,7 +30,13 @@ impl Special {
         ("auth", Special::Auth),
         ("client|pause", Special::ClientPause),
         ("client|unpause", Special::ClientUnpause),
+        ("eval", Special::Eval),
+        ("eval_ro", Special::Eval),
+        ("evalsha", Special::EvalSha),
+        ("evalsha_ro", Special::EvalSha),
         ("exec", Special::Exec),
+        ("fcall", Special::Fcall),
+        ("fcall_ro", Special::Fcall),
         ("hello", Special::Hello),
         ("himport|set", Special::HimportSet),
         ("multi", Special::Multi),

@@ -11,6 +11,7 @@ use aryavarth_data::error::{
     CommandError, CommandResult, IN_TRANSACTION, LOADING, MASTER_DOWN, NO_REPLICAS,
 };
 use aryavarth_data::eviction::limit::Storing;
+use aryavarth_lua::Script;
 use aryavarth_resp::{Args, Reply};
 
 use super::evaluate::{Halt, Wait};
@@ -76,7 +77,12 @@ impl Turn<'_> {
 
     /// Applies `maxmemory`, and the limits of the machine.
     #[inline(always)]
-    pub(super) fn admit_to_memory(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
+    pub(super) fn admit_to_memory(
+        &self,
+        session: &Session,
+        spec: &Registered,
+        args: Args<'_>,
+    ) -> Result<(), Halt> {
         let data = &self.server.data;
         data.watch_volume(|| spec.may_write() || spec.special == Special::Exec);
         if data.slows_writers() {
@@ -85,15 +91,36 @@ impl Turn<'_> {
         if data.storing() == Storing::Allowed {
             return Ok(());
         }
-        if !takes_memory(session, spec) {
+        let is_refusable = any_command(session, (spec, args), |it| self.is_refusable(it));
+        // A script without flags waits for eviction too, but its commands are refused one by one.
+        let may_store =
+            is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_script());
+        if !may_store {
             let is_refused = adds_records(spec) && data.index_overflows();
             return if is_refused { Err(data.refusal().into()) } else { Ok(()) };
         }
         match data.storing_since(self.read_at) {
             Storing::Waiting => Err(Obstacle::Eviction { arrived: self.read_at }.into()),
-            Storing::Refused if !spec.runs_script() => Err(data.refusal().into()),
+            Storing::Refused if is_refusable => Err(data.refusal().into()),
             Storing::Refused | Storing::Allowed => Ok(()),
         }
+    }
+
+    /// Whether Redis refuses a command above `maxmemory`, also when it is queued: it has the flag
+    /// `denyoom`, or it runs a program whose flags allow writes and do not include `allow-oom`.
+    #[cold]
+    fn is_refusable(&self, (spec, args): (&Spec, Args<'_>)) -> bool {
+        let flags = match spec.special {
+            Special::Eval => Script::flags_of(&args[1]),
+            Special::EvalSha => self.server.scripting.find(&args[1]).and_then(|it| it.flags()),
+            Special::Fcall => {
+                let catalog = self.server.catalog.last_known();
+                let found = catalog.libraries.find(&args[1]);
+                found.map(|(library, number)| library.functions[number].flags)
+            }
+            _ => return spec.flags.contains(Flags::DENYOOM),
+        };
+        flags.is_some_and(|flags| !flags.runs_above_limit())
     }
 
     /// Postpones a request that may store something. The stream of `REPLICAOF` is never slowed: a
@@ -153,15 +180,18 @@ fn runs_while_loading(spec: &Registered) -> bool {
     spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
 }
 
-/// Whether a command waits or is refused while the data exceeds `maxmemory`. As in Redis, `MULTI` queues
-/// nothing then. Scripts only wait: their commands are checked one by one.
+/// Whether the request of a client, or one of the commands that its `EXEC` runs, satisfies
+/// `is_wanted`. Requests from files and sources are never limited.
 #[cold]
-fn takes_memory(session: &Session, spec: &Registered) -> bool {
+fn any_command(
+    session: &Session,
+    (spec, args): (&Spec, Args<'_>),
+    is_wanted: impl Fn((&Spec, Args<'_>)) -> bool,
+) -> bool {
     match session.transaction() {
         _ if session.sender().is_trusted() => false,
-        Some(queued) if spec.special == Special::Exec => queued.has(Flags::DENYOOM),
-        Some(_) if !spec.runs_in_multi => true,
-        _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
+        Some(queued) if spec.special == Special::Exec => queued.commands().any(is_wanted),
+        _ => is_wanted((spec, args)),
     }
 }
 

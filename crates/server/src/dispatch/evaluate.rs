@@ -73,7 +73,7 @@ impl Turn<'_> {
         self.admit(session, spec, args)?;
         let leadership = self.route(session, output, spec, args)?;
         // Only the memory of the node that answers matters.
-        self.admit_to_memory(session, spec)?;
+        self.admit_to_memory(session, spec, args)?;
         if session.is_in_transaction() && !spec.runs_in_multi {
             self.admit_to_transaction(session, output, spec, args)?;
             return Ok(Flow::Next);

@@ -114,13 +114,12 @@ impl Program {
         if flags.contains(Flags::NO_CLUSTER) && cx.server().data.is_sharded() {
             return Err(NO_CLUSTER);
         }
+        if !flags.runs_above_limit() && cx.server().data.refuses_scripts_of(cx.session.sender()) {
+            return Err(cx.server().data.refusal());
+        }
         let is_readonly = cx.spec.flags.contains(CommandFlags::READONLY);
         if is_readonly && !flags.contains(Flags::NO_WRITES) {
             return Err(MAY_WRITE);
-        }
-        let ignores_limit = flags.contains(Flags::ALLOW_OOM) || flags.contains(Flags::NO_WRITES);
-        if !ignores_limit && cx.server().data.refuses_scripts_of(cx.session.sender()) {
-            return Err(cx.server().data.refusal());
         }
         Ok(())
     }
