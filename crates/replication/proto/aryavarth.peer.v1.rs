@@ -126,7 +126,7 @@ pub struct Answers {
 pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// How full the disk of the node is: 0 ample, 1 nearly, 2 tight, 3 full.
+    /// How full the disk of the node is: 0 ample, 1 nearly, 2 tight, 3 full, 4 exhausted, 5 backlogged.
     #[prost(uint32, tag = "6")]
     pub fullness: u32,
     /// Absent if the replica applies entries quickly.

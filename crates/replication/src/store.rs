@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth::{Error, Fullness, Result, WriteBatch};
+use aryavarth::{Claim, Error, Fullness, Result, WriteBatch};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
 
@@ -89,6 +89,11 @@ pub trait NodeStore: ShardData {
 
     fn fullness(&self) -> Fullness {
         Fullness::Ample
+    }
+
+    /// Returns how many bytes a write with this claim could use if the disk had no free space.
+    fn reserved_room(&self, _claim: Claim) -> u64 {
+        u64::MAX
     }
 
     /// The failure after which the store accepts no writes, if any.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth::Fullness;
-use aryavarth_replication::{Node, Role, Watchdog};
+use aryavarth_replication::{Group, Node, Role, Watchdog};
 use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -103,7 +103,8 @@ impl LocalHealth {
             leaving: self.lifetime.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_wrong(),
             loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
-            disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
+            disk_full: space.is_ok_and(|space| space.fullness >= Fullness::Full)
+                && !self.leads_full_group(),
             blocked: blocked
                 .map(|group| group.shard().0)
                 .chain(self.context.shards.odd())
@@ -131,6 +132,16 @@ impl LocalHealth {
     /// Replicas that have not caught up yet since the start.
     pub(crate) fn replicas_behind(&self) -> usize {
         self.behind.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node leads a group whose other disks are full too. Such a leader does not report
+    /// its own disk: the replicas use their reserves at slightly different times, so the leadership
+    /// would keep moving between them, and disconnect the clients that are freeing space.
+    fn leads_full_group(&self) -> bool {
+        let is_led = |group: &Group| self.context.shards.of(group.shard()).lease().is_some();
+        let groups = self.node.groups();
+        let is_full = |group: &Group| !group.can_grow() && group.status().members.len() > 1;
+        groups.iter().any(|group| group.shard() != META_GROUP && is_led(group) && is_full(group))
     }
 
     /// Whether replicas here have stopped because the disk is full.

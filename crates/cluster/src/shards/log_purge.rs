@@ -12,6 +12,7 @@
 //! A segment with entries that were not purged cannot be compacted. So the tail may be shorter:
 //! - a tenth, if there is much to compact;
 //! - hardly any, if the disk is nearly full;
+//! - only what another member lacks, if the disk is full and compaction has something to free;
 //! - nothing that is old, by the bytes that were written after it: large values would fill the disk
 //!   long before the count is reached, and a few entries of an idle shard would keep what all others
 //!   wrote in weeks.
@@ -39,6 +40,11 @@ use crate::tasks::{all, spawn};
 
 /// Interval between two purges.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// Interval between two purges if the disk is nearly full. Writes may be waiting for compaction,
+/// which waits for the purge.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// A full disk keeps no tail if more than one in this many bytes of the log are stale.
+const STALE_PART: u64 = 64;
 /// After this silence, no longer tail is kept for a follower.
 const SILENCE: Timeout = Timeout::from_secs(5);
 /// Checks without progress, after which nothing is kept for a member that received a snapshot.
@@ -135,7 +141,8 @@ impl LogPurger {
     pub(crate) async fn run(mut self) {
         let mut idle = IdleWatch::default();
         while !self.lifetime.is_stopping() {
-            self.lifetime.rest(INTERVAL).await;
+            let is_ample = self.context.store.fullness() == Fullness::Ample;
+            self.lifetime.rest(if is_ample { INTERVAL } else { SHORT_INTERVAL }).await;
             let limits = (self.context.host.policy().log_keep, self.context.store.fullness());
             if !self.lifetime.is_stopping() && idle.is_due(&self.node, limits) {
                 self.purge_once().await;
@@ -161,11 +168,17 @@ impl LogPurger {
             self.context.store.entries_behind(old),
             self.context.store.entries_behind(old / 4 * 3),
         );
-        let keep = match self.context.store.fullness() {
-            // Compaction cannot free kept entries.
-            Fullness::Nearly | Fullness::Tight | Fullness::Full => keep.min(LEAST),
+        let fullness = self.context.store.fullness();
+        let has_stale = stats.stale_bytes.saturating_mul(STALE_PART) > stats.log_bytes;
+        // Compaction cannot free a segment with kept entries.
+        let keep = match fullness {
             Fullness::Ample if crowded => keep / 10,
             Fullness::Ample => keep,
+            Fullness::Tight | Fullness::Full | Fullness::Exhausted if has_stale => 0,
+            Fullness::Nearly | Fullness::Tight | Fullness::Full | Fullness::Exhausted => {
+                keep.min(LEAST)
+            }
+            Fullness::Backlogged => 0,
         };
         let mut purges = Vec::new();
         for group in self.node.groups() {
@@ -183,6 +196,9 @@ impl LogPurger {
             };
             let first_kept = self.missed(&group).and_then(|missed| allowance.first_kept(&missed));
             let Some(goal) = short_of(first_kept, goal, &status, most) else { continue };
+            // Otherwise a member that is slightly behind would need a snapshot after a failover.
+            let lacked = (keep == 0 && fullness >= Fullness::Tight).then(|| group.first_needed());
+            let Some(goal) = short_of(lacked, goal, &status, most.min(LEAST)) else { continue };
             purges.push(spawn(async move {
                 if let Err(error) = group.purge(EntryIndex(goal)).await {
                     tracing::debug!(shard = %group.shard(), %error, "the log was not purged");
@@ -190,6 +206,9 @@ impl LogPurger {
             }));
         }
         all(purges).await;
+        if fullness == Fullness::Backlogged {
+            self.context.store.hurry_compaction();
+        }
     }
 
     /// `None` if the replica was removed.

@@ -36,8 +36,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf, Sequence,
-    ShardScan, WriteBatch,
+    Claim, EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf,
+    Sequence, ShardScan, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -315,6 +315,10 @@ impl NodeStore for EngineStore {
 
     fn fullness(&self) -> Fullness {
         self.store.fullness()
+    }
+
+    fn reserved_room(&self, claim: Claim) -> u64 {
+        self.store.reserved_room(claim)
     }
 
     fn failure(&self) -> Option<Error> {

@@ -225,7 +225,9 @@ pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
         0 => Fullness::Ample,
         1 => Fullness::Nearly,
         2 => Fullness::Tight,
-        _ => Fullness::Full,
+        3 => Fullness::Full,
+        4 => Fullness::Exhausted,
+        _ => Fullness::Backlogged,
     }
 }
 

@@ -14,9 +14,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Fullness;
 #[cfg(feature = "simulation")]
 use aryavarth::planted::{Planted, is_planted};
+use aryavarth::{Effect, Fullness};
 use aryavarth_raft::{Delivery, Role, WriteCount};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -264,7 +264,7 @@ fn stores_values(write: &Write) -> bool {
     let Write::Append(entries) = write else { return false };
     entries.iter().any(|entry| match &entry.payload {
         aryavarth_raft::Payload::Data(batch) => {
-            batch.operations().any(|it| !it.effect.only_removes())
+            batch.operations().any(|it| it.effect != Effect::Remove)
         }
         _ => false,
     })

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Error, Fullness, Result, WriteBatch};
+use aryavarth::{Claim, Error, Fullness, Result, WriteBatch};
 use aryavarth_replication::entry_log::{
     EntryIndex, EntryLog, LoggedEntry, NewEntry, ReplicatedState, Term,
 };
@@ -151,6 +151,10 @@ impl NodeStore for WatchedStore {
 
     fn fullness(&self) -> Fullness {
         self.store.fullness()
+    }
+
+    fn reserved_room(&self, claim: Claim) -> u64 {
+        self.store.reserved_room(claim)
     }
 
     fn failure(&self) -> Option<Error> {

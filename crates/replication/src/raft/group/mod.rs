@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::WriteBatch;
+use aryavarth::{Claim, Fullness, WriteBatch};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -104,10 +104,22 @@ impl Group {
     /// On the leader: whether a majority has disk space for writes that grow the stores. Entries
     /// that a majority cannot store would also block the removals after them.
     pub fn can_grow(&self) -> bool {
+        self.fullness() < Fullness::Tight
+    }
+
+    /// On the leader: returns the state of the fullest disk if the stores cannot
+    /// [grow](Group::can_grow), and [`Fullness::Ample`] if they can.
+    pub fn fullness(&self) -> Fullness {
         let own = (self.0.node, self.0.store.fullness());
         let since = Moment::now() - 2 * self.0.timing.lease();
         let state = self.0.state();
-        state.disk_space.can_grow(state.raft.members().voter_sets(), own, since)
+        state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
+    }
+
+    /// Returns how many bytes of entries with this claim every replica can be expected to store in its
+    /// reserve. The reserves of the followers are not known exactly, so this leaves a margin.
+    pub fn reserved_room(&self, claim: Claim) -> u64 {
+        self.0.store.reserved_room(claim) / 4 * 3
     }
 
     /// On the leader: whether a majority has so much disk space that the stores
