@@ -258,6 +258,13 @@ impl<H: Copy> Definition<H> {
         self
     }
 
+    /// It only removes keys or parts of their values, so it works on a full disk even after other
+    /// commands without `denyoom` have used up their share of the reserve.
+    pub const fn only_removes(mut self) -> Self {
+        self.spec.only_removes = true;
+        self
+    }
+
     /// This argument names a field or a member, which a pipeline can prefetch.
     pub const fn element(mut self, argument: u8) -> Self {
         self.spec.element = Some(argument);

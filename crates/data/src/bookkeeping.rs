@@ -3,7 +3,7 @@
 
 use std::ops::{DerefMut, Range};
 
-use aryavarth::{Sequence, Term};
+use aryavarth::{Claim, Sequence, Term};
 use aryavarth_write_path::{BatchId, State};
 
 use crate::Data;
@@ -30,13 +30,14 @@ impl Bookkeeping {
         Bookkeeping { before, batch, next: state.open_batch(), term: state.term() }
     }
 
-    /// Proposes the open batch, after `stage` has added to it.
+    /// Proposes the open batch, after `stage` has added removals of elements to it.
     pub(crate) fn stage(
         data: &Data,
         state: impl DerefMut<Target = State>,
         stage: impl FnOnce(&mut State),
     ) -> Bookkeeping {
         Bookkeeping::propose(data, state, |state| {
+            state.declare(Claim::Remove);
             stage(state);
             let batch = state.open_batch();
             state.flush();

@@ -302,7 +302,8 @@ impl Data {
         outcomes.failure(batch.number).map_or(Ok(()), Err)
     }
 
-    /// As [`await_commit`](Data::await_commit), for one of many batches: also waits for backpressure.
+    /// As [`await_commit`](Data::await_commit), for one of many batches: also waits for backpressure, and
+    /// for compaction on a full disk.
     ///
     /// # Errors
     /// Why the batch failed.
@@ -311,7 +312,7 @@ impl Data {
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|state| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
-            !state.is_paused() || self.shutdown.is_closing()
+            !(state.is_paused() || state.awaits_compaction()) || self.shutdown.is_closing()
         }));
         Ok(())
     }

@@ -153,18 +153,7 @@ impl State {
             if operation < *before_request {
                 replaced.save(batch, operation);
             }
-            match effect {
-                // Together, the two changes may add more than they remove.
-                Effect::Set { value, tag, expires_at }
-                    if effect.only_removes()
-                        && !batch.operation(operation).effect.only_removes() =>
-                {
-                    let mut value = value.to_vec();
-                    value[1] &= !Effect::AFTER_REMOVAL;
-                    batch.replace(operation, Effect::Set { value: &value, tag, expires_at });
-                }
-                _ => batch.replace(operation, effect),
-            }
+            batch.replace(operation, effect);
         } else {
             batch.in_keyspace(KEYSPACE).push(key, effect);
         }

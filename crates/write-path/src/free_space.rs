@@ -32,7 +32,7 @@ impl VolumeWatch {
         let Ok(space) = store.space() else { return };
         let fullness = match space.fullness {
             Fullness::Tight => Fullness::Nearly,
-            fullness => fullness,
+            fullness => fullness.min(Fullness::Full),
         };
         if fullness == self.logged {
             return;
@@ -47,7 +47,7 @@ impl VolumeWatch {
                 %directory, free, reserved,
                 "disk nearly full: remove keys, or free space on it; once it is full, only reads and deletes go on"
             ),
-            Fullness::Full => tracing::warn!(
+            Fullness::Full | Fullness::Exhausted | Fullness::Backlogged => tracing::warn!(
                 %directory, free, reserved,
                 "disk full: only reads and deletes go on; remove keys, or free space on it"
             ),

@@ -33,6 +33,7 @@ mod elements;
 #[cfg(any(test, feature = "simulation"))]
 pub mod fake;
 mod free_space;
+mod full_disk;
 mod local_log;
 mod locks;
 mod log;
@@ -132,6 +133,7 @@ pub struct State {
     chain_state: ChainState,
     gathering: Gathering,
     pacing: pacing::Pacing,
+    disk: full_disk::DiskState,
 }
 
 /// What the open batch waits for while no batch is in flight: the clients that were just answered,
@@ -243,6 +245,7 @@ impl WriteQueue {
             chain_state: ChainState::Valid,
             gathering: Gathering::default(),
             pacing: pacing::Pacing::default(),
+            disk: full_disk::DiskState::default(),
         };
         let (state, long_proposals) = (Mutex::new(state), AtomicUsize::new(0));
         WriteQueue { state, changed: Condvar::new(), outcomes, long_proposals }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Durability, KvStore};
+use aryavarth::{Durability, Fullness, KvStore};
 
 use super::committer::{Entry, SyncQueue};
 use super::{Accepted, BatchError, BatchNumber, Log, Proposed};
@@ -83,5 +83,13 @@ impl Log for LocalLog {
 
     fn complete_after(&self, number: BatchNumber) {
         self.queue.push(Entry::Refused(number));
+    }
+
+    fn fullness(&self) -> Fullness {
+        let fullness = self.store.fullness();
+        if fullness == Fullness::Backlogged {
+            self.store.hurry_compaction();
+        }
+        fullness
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use aryavarth::WriteBatch;
+use aryavarth::{Fullness, WriteBatch};
 use aryavarth_replication::{Backpressure, Chain};
 
 use super::{BatchError, BatchNumber};
@@ -16,6 +16,8 @@ pub struct Proposed {
     pub batch: Arc<WriteBatch>,
     /// The chain of batches from which it was computed. Logs that can refuse batches need it.
     pub chain: Chain,
+    /// The state of the disk under which its commands were accepted.
+    pub fullness: Fullness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,11 @@ pub trait Log: Send + Sync {
     /// The limits for writes, if other replicas apply them slowly.
     fn backpressure(&self) -> Option<Backpressure> {
         None
+    }
+
+    /// How full the disks are on which the batches are stored.
+    fn fullness(&self) -> Fullness {
+        Fullness::Ample
     }
 
     fn order(&self) -> Order {

@@ -1,6 +1,6 @@
 //! The open batch: adds effects, replaces earlier ones, and takes them back.
 
-use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
+use aryavarth::{Claim, Effect, KeyspaceNumber, Operation, WriteBatch};
 use aryavarth_containment::uncontained;
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::changes_head;
@@ -62,8 +62,15 @@ impl State {
         self.open.batch.bytes() as usize + self.open.described.min(MAX_DESCRIBED)
     }
 
+    /// Declares how much of the reserve of a full disk the next effects may use.
+    #[inline]
+    pub fn declare(&mut self, claim: Claim) {
+        self.open.batch.declare(claim);
+    }
+
     /// Adds an effect to the open batch.
     pub fn stage(&mut self, keyspace: KeyspaceNumber, key: &[u8], effect: Effect<'_>) {
+        self.declare(if effect == Effect::Remove { Claim::Remove } else { Claim::Growth });
         self.open.batch.in_keyspace(keyspace).push(key, effect);
         self.touched(keyspace, key, Change::Any);
     }

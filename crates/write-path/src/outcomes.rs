@@ -29,7 +29,8 @@ pub enum BatchError {
     /// There is no space. Nothing was written; retry when there is some.
     #[error(
         "MISCONF The disk is full: nothing was written. Delete keys, or free space on the disk; reads \
-         and deletes go on, and writes resume by themselves"
+         and deletes go on, and writes resume by themselves. If this was a very large delete, split it \
+         into smaller ones"
     )]
     DiskFull,
     /// The request is invalid. Nothing was written; change the request.

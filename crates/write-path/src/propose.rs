@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Effect, Operation, WriteBatch, gathering_time};
+use aryavarth::{Claim, Effect, Operation, WriteBatch, gathering_time};
 use aryavarth_cluster::clock;
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, ShardId, log_group};
@@ -39,13 +39,15 @@ impl State {
 
     #[inline]
     fn batches_single_commands(&self) -> bool {
-        self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
+        self.has_full_disk()
+            || self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
     }
 
     /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
     #[inline]
     pub fn is_full(&mut self, share: impl FnOnce() -> usize) -> bool {
         self.throttles()
+            || self.awaits_disk()
             || (self.bytes_in_flight >= MAX_GATHERED_BYTES
                 && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
     }
@@ -126,6 +128,7 @@ impl State {
         if !self.open.batch.is_empty() {
             self.propose_open();
         }
+        self.forget_disk_state();
         self.touch(&batch);
         for note in &notes {
             if let Note::Changed { keyspace, key } = note {
@@ -148,6 +151,8 @@ impl State {
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
         self.watches.keep_raised();
+        let fullness = self.take_disk_state();
+        let claim = batch.claim();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         if self.chain_state == ChainState::Broken {
             self.take_back(&batch);
@@ -167,18 +172,21 @@ impl State {
         }
         let has_records = batch.len() > operations;
         self.observed.stamper.get().iter().for_each(|stamper| stamper.stamp(&mut batch));
+        // The records of the change stream are live data, which must stay out of the reserve.
+        batch.set_claim(if has_records { Claim::Growth } else { claim });
         let chain = self.chain;
-        let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain });
+        let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain, fullness });
         let mut proposed = wrap(batch);
         let mut accepted = self.log.propose(&proposed);
         if accepted == Err(BatchError::DiskFull)
-            && let Some(removals) = without_records(&proposed.batch, operations, shard)
+            && has_records
+            && let Some(own) = without_records(&proposed.batch, operations, shard, claim)
         {
-            if has_records {
+            proposed = wrap(own);
+            accepted = self.log.propose(&proposed);
+            if accepted.is_ok() {
                 log_group!(WARN, shard, "change stream interrupted: disk full");
             }
-            proposed = wrap(removals);
-            accepted = self.log.propose(&proposed);
         }
         if let Some(stamper) = self.observed.stamper.get() {
             stamper.proposed(accepted.as_ref().map(drop));
@@ -230,16 +238,22 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effe
     })
 }
 
-/// The first `operations` of a batch and the removal of the stream's head, if these only remove keys. A full
-/// disk still accepts them.
-fn without_records(batch: &WriteBatch, operations: usize, shard: ShardId) -> Option<WriteBatch> {
-    let own = || batch.operations().take(operations);
-    let only_removes = own().all(|it| it.effect.only_removes());
-    let has_keys = own().any(|it| it.keyspace != CHANGES.number);
-    (batch.len() > operations && only_removes && has_keys).then(|| {
-        let mut removals = batch.clone();
-        removals.truncate(operations);
-        removals.in_keyspace(CHANGES.number).remove(changes_head(shard));
-        removals
+/// Returns the first `operations` of a batch, followed by the removal of the change stream's head, if
+/// their `claim` lets a full disk accept them. That interrupts the change stream.
+fn without_records(
+    batch: &WriteBatch,
+    operations: usize,
+    shard: ShardId,
+    claim: Claim,
+) -> Option<WriteBatch> {
+    let has_keys = batch.operations().take(operations).any(|it| it.keyspace != CHANGES.number);
+    // The recorder moves a very long value behind its records.
+    let is_in_order = batch.operation(batch.len() - 1).keyspace == CHANGES.number;
+    (claim > Claim::Growth && has_keys && is_in_order).then(|| {
+        let mut own = batch.clone();
+        own.truncate(operations);
+        own.in_keyspace(CHANGES.number).remove(changes_head(shard));
+        own.set_claim(claim);
+        own
     })
 }

@@ -19,6 +19,7 @@ mod list;
 mod special;
 
 pub use self::special::Special;
+use aryavarth::Claim;
 use aryavarth_resp::Arguments;
 pub use id::CommandId;
 pub use list::CommandList;
@@ -67,6 +68,8 @@ pub struct Spec {
     pub counts_hits: bool,
     /// Whether it usually replaces the values of its keys without reading them, as `SET` does.
     pub overwrites: bool,
+    /// Whether it only removes keys or parts of their values, as `LPOP` does.
+    pub only_removes: bool,
     /// The argument that names an element of its collection, if there are no options.
     pub element: Option<u8>,
     /// It asks about keys without using them, so they may be evicted as before.
@@ -147,6 +150,7 @@ impl Spec {
             runs_in_multi: false,
             counts_hits: false,
             overwrites: false,
+            only_removes: false,
             element: None,
             leaves_keys_unused: false,
             subscribes: false,
@@ -179,6 +183,19 @@ impl Spec {
     /// Whether it may change data.
     pub const fn may_write(&self) -> bool {
         self.flags.contains(Flags::WRITE) || self.runs_script()
+    }
+
+    /// Returns how much of the reserve its writes may use on a full disk. Whatever Redis allows above
+    /// `maxmemory` may use some.
+    #[inline]
+    pub const fn claim(&self) -> Claim {
+        if self.flags.contains(Flags::DENYOOM) {
+            Claim::Growth
+        } else if self.only_removes {
+            Claim::Remove
+        } else {
+            Claim::Update
+        }
     }
 
     /// Whether it writes without naming keys, as `FLUSHALL` does.

@@ -11,6 +11,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("del", del)
+        .only_removes()
         .arity(-2)
         .flags("write")
         .keys_in(1, -1, 1, "RM delete")
@@ -22,6 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS]),
     Command::new("unlink", del)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .keys_in(1, -1, 1, "RM delete")

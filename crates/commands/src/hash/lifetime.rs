@@ -50,6 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .token("FIELDS"),
         ]),
     Command::new("hgetdel", hgetdel)
+        .only_removes()
         .arity(-5)
         .flags("write fast")
         .key(1, "RW access delete")

@@ -41,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Writes a hash field, unless it exists", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("field"), arg::string("value")]),
     Command::new("hdel", hdel)
+        .only_removes()
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")

@@ -48,6 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Patches the values at a path, as RFC 7396 says", "2.6.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, VALUE]),
     Command::new("json.del", set::del)
+        .only_removes()
         .arity(-2)
         .flags("write")
         .key(1, "RW access delete variable_flags")
@@ -55,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Removes a document, or the values at a path", "1.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
     Command::new("json.forget", set::del)
+        .only_removes()
         .arity(-2)
         .flags("write")
         .key(1, "RW access delete variable_flags")
@@ -90,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ONE_PATH,
     ),
     changing("json.clear", change::clear)
+        .only_removes()
         .arity(-2)
         .docs("Empties arrays and objects, and sets numbers to 0", "2.0.0", ONE_PATH)
         .arguments(KEY_AND_PATH),
@@ -130,10 +133,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Inserts values into the arrays at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, INDEX, VALUE.multiple()]),
     changing("json.arrpop", change::arrpop)
+        .only_removes()
         .arity(-2)
         .docs("Takes one element out of each array at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, arg::block("path", &[PATH, INDEX.optional()]).optional()]),
     changing("json.arrtrim", change::arrtrim)
+        .only_removes()
         .arity(5)
         .docs("Keeps only a range of each array at a path", "1.0.0", ONE_PATH)
         .arguments(&[arg::KEY, PATH, START, STOP]),

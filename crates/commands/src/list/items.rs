@@ -33,6 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "O(log N) per item, with N stored elements",
     ),
     Command::new("lpop", lpop)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete")
@@ -43,6 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count").optional().since("6.2.0")]),
     Command::new("rpop", rpop)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete")
@@ -81,6 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Replaces the item at an index of a list", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::integer("index"), arg::string("element")]),
     Command::new("lrem", lrem)
+        .only_removes()
         .arity(4)
         .flags("write")
         .key(1, "RW delete")
@@ -91,6 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count"), arg::string("element")]),
     Command::new("ltrim", ltrim)
+        .only_removes()
         .arity(4)
         .flags("write")
         .key(1, "RW delete")

@@ -46,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .deprecated("6.2.0", "`LMOVE ... RIGHT LEFT`")
         .arguments(&[arg::SOURCE, arg::DESTINATION]),
     Command::new("lmpop", lmpop)
+        .only_removes()
         .arity(-4)
         .flags("write")
         .counted_keys(1, 1, "RW access delete")
@@ -56,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::NUMKEYS, arg::KEYS, WHERE, arg::COUNT]),
     Command::new("blpop", blpop)
+        .only_removes()
         .arity(-3)
         .flags("write blocking")
         .keys_in(1, -2, 1, "RW access delete")
@@ -66,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("brpop", brpop)
+        .only_removes()
         .arity(-3)
         .flags("write blocking")
         .keys_in(1, -2, 1, "RW access delete")
@@ -111,6 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .deprecated("6.2.0", "`BLMOVE ... RIGHT LEFT`")
         .arguments(&[arg::SOURCE, arg::DESTINATION, arg::TIMEOUT]),
     Command::new("blmpop", blmpop)
+        .only_removes()
         .arity(-5)
         .flags("write blocking")
         .counted_keys(2, 1, "RW access delete")

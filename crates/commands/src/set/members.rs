@@ -21,6 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("member").multiple()]),
     Command::new("srem", srem)
+        .only_removes()
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")

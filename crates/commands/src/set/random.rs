@@ -14,6 +14,7 @@ use crate::random_elements::Wanted;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("spop", spop)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete")

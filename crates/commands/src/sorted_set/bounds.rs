@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const fn removing(name: &'static str, run: Handler) -> Command {
-    Command::new(name, run).arity(4).flags("write").key(1, "RW delete")
+    Command::new(name, run).arity(4).flags("write").only_removes().key(1, "RW delete")
 }
 
 /// `ZCOUNT key min max`

@@ -45,6 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("increment"), arg::string("member")]),
     Command::new("zrem", zrem)
+        .only_removes()
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")

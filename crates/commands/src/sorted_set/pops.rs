@@ -12,6 +12,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zpopmin", zpopmin)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete")
@@ -22,6 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count").optional()]),
     Command::new("zpopmax", zpopmax)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete")
@@ -32,6 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count").optional()]),
     Command::new("zmpop", zmpop)
+        .only_removes()
         .arity(-4)
         .flags("write")
         .counted_keys(1, 1, "RW access delete")
@@ -42,6 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::NUMKEYS, arg::KEYS, MIN_OR_MAX, arg::COUNT]),
     Command::new("bzpopmin", bzpopmin)
+        .only_removes()
         .arity(-3)
         .flags("write fast blocking")
         .keys_in(1, -2, 1, "RW access delete")
@@ -52,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("bzpopmax", bzpopmax)
+        .only_removes()
         .arity(-3)
         .flags("write fast blocking")
         .keys_in(1, -2, 1, "RW access delete")
@@ -62,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS, arg::TIMEOUT]),
     Command::new("bzmpop", bzmpop)
+        .only_removes()
         .arity(-5)
         .flags("write blocking")
         .counted_keys(2, 1, "RW access delete")

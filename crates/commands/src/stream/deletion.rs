@@ -13,6 +13,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xackdel", xackdel)
+        .only_removes()
         .arity(-6)
         .flags("write fast")
         .key(1, "RW update delete")
@@ -23,6 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("group"), POLICY, IDS]),
     Command::new("xdelex", xdelex)
+        .only_removes()
         .arity(-5)
         .flags("write fast")
         .key(1, "RW delete")

@@ -39,6 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::FIELDS_AND_VALUES,
         ]),
     Command::new("xdel", xdel)
+        .only_removes()
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")
@@ -90,6 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::string("max_deleted_entry_id").token("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Command::new("xtrim", xtrim)
+        .only_removes()
         .arity(-4)
         .flags("write")
         .key(1, "RW delete")

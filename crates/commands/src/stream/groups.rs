@@ -13,6 +13,7 @@ use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
+        .only_removes()
         .arity(-4)
         .flags("write fast")
         .key(1, "RW update")
@@ -57,6 +58,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(CONSUMER),
     Command::new("xgroup|delconsumer", delete_consumer)
+        .only_removes()
         .arity(5)
         .flags("write")
         .key(2, "RW delete")
@@ -67,6 +69,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(CONSUMER),
     Command::new("xgroup|destroy", destroy)
+        .only_removes()
         .arity(4)
         .flags("write")
         .key(2, "RW delete")

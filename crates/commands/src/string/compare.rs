@@ -13,6 +13,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("delex", delex)
+        .only_removes()
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete variable_flags")
@@ -36,6 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional(),
         ]),
     Command::new("delifeq", delifeq)
+        .only_removes()
         .arity(3)
         .flags("write fast")
         .key(1, "RW access delete")

@@ -101,6 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .deprecated("6.2.0", "`SET ... GET`")
         .arguments(&[arg::KEY, arg::string("value")]),
     Command::new("getdel", getdel)
+        .only_removes()
         .arity(2)
         .flags("write fast")
         .key(1, "RW access delete")

@@ -102,6 +102,7 @@ impl ChangeStream {
         Ok([Head { is_in_doubt: true, ..head }, head].map(|head| {
             let mut batch = WriteBatch::new();
             batch.in_keyspace(CHANGES.number).set(changes_head(shard), head.encode());
+            batch.set_claim(aryavarth::Claim::Update);
             batch
         }))
     }

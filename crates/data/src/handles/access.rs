@@ -1,6 +1,6 @@
 //! What consecutive commands of one client share: a reader of the store, and the lock of a write queue.
 
-use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
+use aryavarth::{Claim, Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_containment::uncontained;
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
@@ -80,6 +80,9 @@ pub struct DataAccess<'s> {
     /// Whether the current command has written something. Until then, it may write elements of a new
     /// collection in batches before the one with its other effects.
     pub has_written: bool,
+    /// The weakest claim that the writes of the current command get. A script raises it where Redis
+    /// would let the script continue above `maxmemory`.
+    pub least_claim: Claim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
     pub(crate) has_looked_up: bool,
     /// The elements of large collections that the current command reads.
@@ -135,6 +138,7 @@ impl<'s> DataAccess<'s> {
             unwritten: 0,
             may_make_room: false,
             has_written: false,
+            least_claim: Claim::Growth,
             has_looked_up: false,
             element_reads: ElementReads::UNLIMITED,
             thread: Thread::Worker,
@@ -243,10 +247,12 @@ impl<'s> DataAccess<'s> {
 
     /// Called before anything is added to the open batch of a queue.
     #[inline]
-    pub(super) fn note_write(&mut self, queue_id: QueueId) {
+    pub(super) fn note_write(&mut self, queue_id: QueueId, claim: Claim) {
         if self.first_write.is_none() {
             self.first_write = Some(self.queue(queue_id).begin_request());
         }
+        let claim = claim.max(self.least_claim);
+        self.queue(queue_id).declare(claim);
     }
 
     /// Called when the open batch is proposed. The request has written nothing visible until then.

@@ -165,7 +165,7 @@ impl Collections<'_, '_, '_> {
             return None;
         }
         packer.finish(division.compact, &mut emit);
-        self.cx.work().note_write();
+        self.cx.work().note_new_elements();
         let state = self.cx.queue();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
         Some(division)
@@ -187,7 +187,7 @@ impl Collections<'_, '_, '_> {
             if outcome.is_err() {
                 return;
             }
-            self.cx.work().note_write();
+            self.cx.work().note_new_elements();
             let state = self.cx.queue();
             state.stage_record(key, effect);
             let (records, bytes) = state.gathered();

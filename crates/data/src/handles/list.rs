@@ -197,7 +197,9 @@ impl ListAt<'_, '_, '_> {
                     let items = found.iter().map(|it| (it.suffix(), item));
                     let blocks =
                         Elements::of::<List>(cx, root.id).bytes_of_blocks(Part::Items, items)?;
-                    if cx.limits().has_room_for_elements(found.len() + 2, blocks + key.len())? {
+                    if cx.limits().has_room_for_elements(found.len() + 2, blocks + key.len())?
+                        && !items::prefers_remainder(cx, root, &found)?
+                    {
                         LargeList::of(cx, root).remove_items(&found)?;
                         cx.collections().changed::<List>(key, root.id, event)?;
                     } else {

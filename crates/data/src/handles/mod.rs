@@ -73,6 +73,7 @@ pub mod prefetch;
 pub mod probe;
 mod ranked;
 mod read;
+mod remainder;
 mod restore;
 mod selection;
 pub mod sequence;

@@ -28,12 +28,10 @@ use super::difference::{Difference, scatter};
 use super::elements::{Elements, Root, random};
 use super::page::{Extent, PageRequest};
 use super::ranked::{LargeSortedSet, Ranked};
+use super::remainder::{self, MANY_REMOVALS};
 use super::write::{DEL, Event};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-
-/// Number of changes above which a collection that becomes empty is removed as a whole.
-const MANY: usize = 1000;
 
 /// The elements that a command needs. It may get others, too.
 #[derive(Clone, Copy, Debug)]
@@ -306,7 +304,7 @@ impl Selections<'_, '_, '_> {
             return rewrite(self.cx);
         };
         let difference = Difference::of_lists(old, &new);
-        if new.is_empty() && old.len() > MANY {
+        if new.is_empty() && old.len() > MANY_REMOVALS {
             let selected = before.names::<C>().len() as u64;
             if selected == Elements::of::<C>(self.cx, id).stored_len()? {
                 // The elements are removed in the background.
@@ -314,10 +312,31 @@ impl Selections<'_, '_, '_> {
                 return Ok(());
             }
         }
-        if !self.can_save(key, root, &difference)? {
+        if !self.can_save(key, root, &difference)?
+            || self.prefers_remainder::<C>(before, &difference)?
+        {
             return rewrite(self.cx);
         }
         self.save_difference::<C>(key, root, difference, event)
+    }
+
+    /// Whether the rest of the collection should be written instead of a difference with many
+    /// removals, because disk space is short.
+    fn prefers_remainder<C: Named>(
+        &mut self,
+        Before { root, elements }: &Before,
+        difference: &Difference<'_>,
+    ) -> Result<bool, CommandError> {
+        if elements.len() < MANY_REMOVALS {
+            return Ok(false);
+        }
+        let removed = usize::try_from(-difference.growth(&[C::MAIN])).unwrap_or(0);
+        if removed < MANY_REMOVALS || !remainder::is_space_short(self.cx.data()) {
+            return Ok(false);
+        }
+        let length = Elements::of::<C>(self.cx, root.id).stored_len()? as usize;
+        let bytes: usize = elements.iter().map(|((_, suffix), it)| suffix.len() + it.len()).sum();
+        Ok(remainder::is_smaller(length.saturating_sub(removed), removed, bytes / elements.len()))
     }
 
     /// Whether a difference can be written. Otherwise the whole collection must be.

@@ -229,7 +229,14 @@ impl Work<'_, '_, '_> {
     /// Called before a command adds anything to the open batch, also elements that no key has yet.
     #[inline]
     pub(crate) fn note_write(&mut self) {
-        self.cx.access.note_write(self.cx.call.queue_id);
+        self.cx.access.note_write(self.cx.call.queue_id, self.cx.spec.claim());
+    }
+
+    /// As [`note_write`](Self::note_write), for the elements of a new collection. Even if the command
+    /// only removes, they are additional data until the old collection has been swept.
+    pub(crate) fn note_new_elements(&mut self) {
+        let claim = self.cx.spec.claim().min(aryavarth::Claim::Remainder);
+        self.cx.access.note_write(self.cx.call.queue_id, claim);
     }
 
     /// Called by a command that reads keys besides those of its specification. If it writes on

@@ -29,7 +29,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::Entry;
+use aryavarth::{Entry, Fullness};
 use aryavarth_cluster::clock;
 use aryavarth_values::elements::{CollectionId, Part};
 use aryavarth_values::types::ValueType;
@@ -45,6 +45,8 @@ use crate::error::CommandError;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time between two sweeps is at least this multiple of the time for which a sweep works.
 const PAUSE_FACTOR: u32 = 50;
+/// The multiple for a full disk, where writes are refused until deleted collections have been swept.
+const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
 /// Maximum time between two sweeps if the first one has removed something. Otherwise clients could
 /// delete elements faster than sweeps remove them.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -59,6 +61,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let data = Arc::downgrade(data);
     std::thread::Builder::new().name("aryavarth-elements".to_owned()).spawn(move || {
         let (mut due, mut version, mut kept) = (Duration::ZERO, None, 0);
+        let mut due_on_full_disk = Duration::ZERO;
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
         {
@@ -68,7 +71,9 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let is_refusing = data.exceeds_limit() && is_full;
             let is_urgent = is_refusing && version != Some(data.last_version());
             let records = data.databases.elements().len();
-            if clock::monotonic() < due && !is_urgent && records <= kept + kept / 2 {
+            let is_disk_full = data.store.fullness() >= Fullness::Tight;
+            let next = if is_disk_full { due_on_full_disk.min(due) } else { due };
+            if clock::monotonic() < next && !is_urgent && records <= kept + kept / 2 {
                 continue;
             }
             version = Some(data.last_version());
@@ -76,7 +81,9 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let mut sweep = Sweep::begin(&data);
             while let Some(batch) = sweep.remove_next(&data) {
                 let proposed = clock::monotonic();
+                let queue = data.write_queues.of(batch.batch.queue_id);
                 sweep.note(batch.commit(&data));
+                drop(queue.lock_when(|it| !it.awaits_compaction() || data.shutdown.is_closing()));
                 waited += clock::monotonic().saturating_sub(proposed);
                 batches += 1;
             }
@@ -84,7 +91,9 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             kept = records.saturating_sub(sweep.removed);
             sweep.end();
             let now = clock::monotonic();
-            due = now + pause_after(now.saturating_sub(began + waited), batches);
+            let worked = now.saturating_sub(began + waited);
+            due = now + pause_after(worked, batches);
+            due_on_full_disk = now + worked * PAUSE_FACTOR_ON_FULL_DISK;
         }
     })
 }

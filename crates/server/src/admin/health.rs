@@ -203,7 +203,7 @@ pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
     if member.is_some_and(|member| member.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    if data.disk_space().is_ok_and(|space| space.fullness == Fullness::Full) {
+    if data.disk_space().is_ok_and(|space| space.fullness >= Fullness::Full) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
     match data.write_trouble() {

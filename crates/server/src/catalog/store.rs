@@ -354,5 +354,8 @@ fn setting(cluster: &Clustered) -> Option<String> {
 fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
+    // The size of the catalog is limited, so all its changes may use the reserve of a full disk.
+    let shrinks = data.reserved_value(FUNCTIONS)?.is_some_and(|old| payload.len() <= old.len());
+    batch.set_claim(if shrinks { aryavarth::Claim::Remove } else { aryavarth::Claim::Update });
     Ok(data.commit_reserved(batch)?)
 }

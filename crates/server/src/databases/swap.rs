@@ -66,6 +66,7 @@ fn swap_keys(
         }
     }
     check_size(&batch)?;
+    batch.set_claim(aryavarth::Claim::Update);
     let mut state = data.lock_queue(QueueId::FIRST);
     // Another leader may have written since the scan began.
     if led_in(&mut state) != Some(term) {

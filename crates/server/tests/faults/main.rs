@@ -15,10 +15,14 @@ mod divided;
 mod embedded;
 mod flush;
 mod full_disk;
+mod full_disk_commands;
 mod machine;
 mod replacement;
 mod replica;
 mod scripts;
 mod search;
+#[allow(clippy::disallowed_methods, reason = "it mounts and fills a real volume")]
+#[path = "../support/small_disk.rs"]
+mod small_disk;
 mod small_volume;
 mod sync;

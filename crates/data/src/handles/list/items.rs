@@ -1,5 +1,6 @@
 //! Adds and removes items at the ends of lists, small and large.
 
+use aryavarth_values::elements::Element;
 use aryavarth_values::list::{self, End, List};
 use aryavarth_values::types::Stored;
 
@@ -9,6 +10,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::Change;
 use crate::handles::collections::{Found, MALFORMED};
 use crate::handles::elements::{Elements, Root};
+use crate::handles::remainder::{self, MANY_REMOVALS};
 use crate::handles::write::Event;
 
 /// The list at a key.
@@ -69,7 +71,9 @@ pub(super) fn pop(
                 // A list with a root has items. They may be missing while a backup is restored.
                 return Err(MALFORMED);
             }
-            if cx.limits().has_room_for_elements(items.len() + 2, key.len())? {
+            if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
+                && !prefers_remainder(cx, root, &items)?
+            {
                 LargeList::of(cx, root).remove_outer(end, &items)?;
                 cx.collections().changed::<List>(key, root.id, event)?;
             } else {
@@ -98,7 +102,22 @@ pub(super) fn outermost(
     })
 }
 
-/// Changes a large list and writes all of it, if one batch cannot contain the single changes.
+/// Whether the rest of a large list should be written instead of the removal of `items`, because disk
+/// space is short.
+pub(super) fn prefers_remainder(
+    cx: &mut Context<'_, '_>,
+    root: Root,
+    items: &[Element],
+) -> Result<bool, CommandError> {
+    if items.len() < MANY_REMOVALS || !remainder::is_space_short(cx.data()) {
+        return Ok(false);
+    }
+    let kept = LargeList::of(cx, root).len()?.saturating_sub(items.len());
+    let bytes: usize = items.iter().map(|item| item.value.len()).sum();
+    Ok(remainder::is_smaller(kept, items.len(), bytes / items.len()))
+}
+
+/// Changes a large list and writes all of it, instead of the single changes.
 pub(super) fn rewrite(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -126,7 +145,14 @@ pub(super) fn trim(
         cx.note_change(key, root.id, event);
         return Ok(());
     }
-    if kept.len() >= length / 2 && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
+    let mut writes_remainder = kept.len() < length / 2;
+    if writes_remainder && !kept.is_empty() && remainder::is_space_short(cx.data()) {
+        let middle = kept.start.midpoint(kept.end);
+        let sample = LargeList::of(cx, root).items(middle..middle + 1, End::Left)?;
+        let size = sample.first().map_or(0, |item| item.value.len());
+        writes_remainder = remainder::is_smaller(kept.len(), front + back, size);
+    }
+    if !writes_remainder && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
         LargeList::of(cx, root).trim(front, back)?;
         return cx.collections().changed::<List>(key, root.id, event);
     }

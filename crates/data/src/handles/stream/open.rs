@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth::UnixMillis;
 use aryavarth_settings::KeyEvents;
-use aryavarth_values::elements::{CollectionId, Element, Part};
+use aryavarth_values::elements::{CollectionId, Element, Part, suffix};
 use aryavarth_values::stream::{Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
 use aryavarth_values::types::Stored;
 
@@ -17,9 +17,7 @@ use crate::handles::changes::{self, Change};
 use crate::handles::collections::{Found, MALFORMED};
 use crate::handles::difference::Difference;
 use crate::handles::elements::{Elements, Root};
-
-/// Number of removed elements from which the rest of a stream may be written instead.
-const MANY_REMOVALS: i64 = 1000;
+use crate::handles::remainder::{self, MANY_REMOVALS, TOMBSTONE};
 
 /// A stream that a command changes: [`load`](OpenStream::load), change `value`, then
 /// [`save`](OpenStream::save). The default is a new, empty stream.
@@ -69,6 +67,29 @@ impl Large {
         let old = old.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
         let new = new.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
         Difference::between(old, new)
+    }
+
+    /// Whether the rest of the stream should be written instead of the tombstones for `removals`
+    /// elements, because disk space is short.
+    fn prefers_remainder(
+        &self,
+        cx: &mut Context<'_, '_>,
+        removals: usize,
+    ) -> Result<bool, CommandError> {
+        if !remainder::is_space_short(cx.data()) {
+            return Ok(false);
+        }
+        let mut elements = Elements::of_stream(cx, self.id);
+        let mut walk = elements.walk_all();
+        let mut bytes = 0;
+        while bytes < removals * TOMBSTONE {
+            let Some(element) = walk.step(&mut elements)? else { return Ok(true) };
+            let key = element.key();
+            if !self.loaded.contains_key(suffix(&key)) {
+                bytes += suffix(&key).len() + element.value().len();
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -234,15 +255,17 @@ impl OpenStream {
                 && let difference = large.difference(&new)
             {
                 // Only after many removals is the whole stream less than its changes.
-                if difference.growth(&[Part::Stream]) > -MANY_REMOVALS
-                    || cx.selections().has_room_for_difference(key, id, &difference)?
+                let removals = usize::try_from(-difference.growth(&[Part::Stream])).unwrap_or(0);
+                if removals < MANY_REMOVALS
+                    || (!large.prefers_remainder(cx, removals)?
+                        && cx.selections().has_room_for_difference(key, id, &difference)?)
                 {
                     cx.selections().write_difference::<Stream<'static>>(key, id, &difference)?;
                     cx.note_change(key, id, event);
                     return follow_split(&mut Elements::of_stream(cx, id), &new);
                 }
             }
-            // A name is too long for the key of an element, or the removals exceed a batch.
+            // A name is too long for the key of an element, or the removals need too much space.
             let mut elements = Elements::of_stream(cx, id);
             let mut walk = elements.walk_all();
             while let Some(element) = walk.step(&mut elements)? {

@@ -40,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`FT.DROPINDEX`"),
     Command::new("ft.del", delete_key)
+        .only_removes()
         .arity(-3)
         .flags("write")
         .key(2, "RM delete")

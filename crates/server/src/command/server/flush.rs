@@ -15,6 +15,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
+        .only_removes()
         .arity(-1)
         .flags("write")
         .about_all_keys()
@@ -26,6 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[MODE]),
     Command::new("flushall", flush_all)
+        .only_removes()
         .arity(-1)
         .flags("write")
         .about_all_keys()

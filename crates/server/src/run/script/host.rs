@@ -1,5 +1,6 @@
 //! Runs the commands of a script.
 
+use aryavarth::Claim;
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
@@ -33,7 +34,7 @@ struct Rights {
     has_keys: bool,
     /// The only slot that it may use, in a cluster.
     slot: Option<Slot>,
-    /// Whether it may store something while the data exceeds `maxmemory`.
+    /// Whether it may store something while the data exceeds `maxmemory`, or the disk is full.
     ignores_data_limit: bool,
 }
 
@@ -197,10 +198,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             if self.cx.server().lacks_replicas() && !self.cx.session.sender().is_trusted() {
                 return Err(NO_REPLICAS);
             }
-            let grows = spec.flags.contains(Flags::DENYOOM);
-            let is_limited = !self.rights.ignores_data_limit;
+            let grows = spec.flags.contains(Flags::DENYOOM) && !self.rights.ignores_data_limit;
             let is_refused = self.cx.server().data.refuses_scripts_of(self.cx.session.sender());
-            if grows && is_limited && is_refused {
+            if grows && is_refused {
                 return Err(self.cx.server().data.refusal());
             }
             let state = self.cx.queue();
@@ -295,6 +295,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(Needs::OtherThread.into());
         }
         let is_write = spec.flags.contains(Flags::WRITE);
+        // As above `maxmemory` in Redis, a script is not stopped halfway by a full disk.
+        let may_store = self.has_written || self.rights.ignores_data_limit;
         self.has_written |= is_write;
         if let Some(running) = self.running
             && is_write
@@ -316,7 +318,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             // The script needs the whole reply, however long it is.
             let call = cx.session.begin_script_call();
             cx.turn.runs_script = true;
+            cx.turn.access.least_claim = if may_store { Claim::Update } else { Claim::Growth };
             let result = cx.run_part((spec, handler), args, reply);
+            cx.turn.access.least_claim = Claim::Growth;
             cx.turn.runs_script = false;
             cx.session.end_script_call(call);
             if is_on_own_thread {

@@ -91,7 +91,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     if let Ok(space) = server.data.disk_space() {
         page.line("aryavarth_disk_free_bytes", space.free);
         page.line("aryavarth_disk_reserved_bytes", space.reserved);
-        page.line("aryavarth_disk_full", u8::from(space.fullness == Fullness::Full));
+        page.line("aryavarth_disk_full", u8::from(space.fullness >= Fullness::Full));
     }
     let amplification = store.write_amplification().unwrap_or(0.0);
     page.line("aryavarth_write_amplification", format_args!("{amplification:.2}"));

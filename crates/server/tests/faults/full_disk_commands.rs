@@ -1,0 +1,399 @@
+//! Everything that Redis allows above `maxmemory` works on a full disk, and can empty it.
+//!
+//! The cases are in `full_disk_commands.txt`. They are compared with the server's table of commands, so
+//! a new command that writes and lacks the flag `denyoom` fails these tests until it has a case.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aryavarth::Durability;
+use aryavarth::disk::sim::SimDisk;
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
+
+use crate::machine::Machine;
+use crate::small_disk::SmallDisk;
+
+const CASES: &str = include_str!("full_disk_commands.txt");
+/// Number of elements of a collection that is one record, and of one that is stored in blocks.
+const SIZES: [usize; 2] = [5, 400];
+const LIBRARY: &str = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
+
+/// A client of a server whose disk has little space.
+struct Client(Connection);
+
+impl Client {
+    fn ask(&mut self, line: &str) -> Reply {
+        self.0.ask(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
+    }
+
+    #[track_caller]
+    fn run(&mut self, line: &str) -> Reply {
+        let reply = self.ask(line);
+        assert!(!reply.has_error(), "{line:.200}: {reply:?}");
+        reply
+    }
+
+    fn number(&mut self, line: &str) -> i64 {
+        let Reply::Integer(number) = self.run(line) else { panic!("{line} returns no number") };
+        number
+    }
+
+    /// Sends commands in one piece, and returns whether none was refused because of a full disk.
+    fn stores(&mut self, lines: &[String]) -> bool {
+        let requests: Vec<_> = lines.iter().map(|line| line.split_whitespace().collect()).collect();
+        self.0.send_all(&requests).unwrap();
+        let mut has_stored = true;
+        for line in lines {
+            if let Reply::Error(error) = self.0.reply().unwrap() {
+                assert!(error.starts_with("MISCONF"), "{line:.200}: {error}");
+                has_stored = false;
+            }
+        }
+        has_stored
+    }
+
+    /// Sends the commands that `add` returns for 1, 2, … until the disk stays full. After a refusal,
+    /// compaction may still free some space.
+    fn fill(&mut self, add: impl Fn(usize) -> String) {
+        let mut refusals = 0;
+        for first in (1..).step_by(20) {
+            if self.stores(&(first..first + 20).map(&add).collect::<Vec<_>>()) {
+                refusals = 0;
+            } else if refusals == 4 {
+                return;
+            } else {
+                refusals += 1;
+                std::thread::sleep(Duration::from_millis(150));
+            }
+        }
+    }
+
+    fn await_space(&mut self) {
+        let large = [format!("SET after {}", "x".repeat(300_000))];
+        eventually("writes resume", || self.stores(&large));
+        self.run("FLUSHALL");
+    }
+
+    /// Returns the names and flags of the commands that write, and that Redis allows above `maxmemory`.
+    fn allowed_commands(&mut self) -> BTreeMap<String, Vec<String>> {
+        let mut found = BTreeMap::new();
+        let mut commands = items(self.run("COMMAND"));
+        while let Some(command) = commands.pop() {
+            let mut fields = items(command);
+            commands.extend(items(fields.pop().unwrap()));
+            let flags: Vec<_> = items(fields.remove(2)).iter().map(text).collect();
+            let has = |flag| flags.iter().any(|it| it == flag);
+            // The commands of operators, such as `CLUSTER REPAIR`, do not exist in Redis.
+            if has("write") && !has("denyoom") && !has("admin") {
+                found.insert(text(&fields[0]), flags);
+            }
+        }
+        found
+    }
+
+    fn create(&mut self, kind: &str, key: &str, size: usize) {
+        let each = |item: &dyn Fn(usize) -> String| (1..=size).map(item).collect::<String>();
+        let members =
+            each(&|it| format!(" m{it}-with-a-longer-name")).replacen("-with-a-longer-name", "", 4);
+        let lines = match kind {
+            "-" => Vec::new(),
+            "string" => vec![format!("SET {key} {}", "x".repeat(size * 20))],
+            "hash" => vec![format!("HSET {key}{}", each(&|it| format!(" m{it} value-{it}")))],
+            "list" => vec![format!("RPUSH {key}{members}")],
+            "set" => vec![format!("SADD {key}{members}")],
+            "zset" => vec![format!("ZADD {key}{}", each(&|it| format!(" {it} m{it}")))],
+            "json" => {
+                let array = each(&|it| format!(r#","item-number-{it}""#));
+                vec![format!(r#"JSON.SET {key} $ {{"number":3,"flag":true,"array":[0{array}]}}"#)]
+            }
+            "stream" => {
+                let value = "x".repeat(size / 4 + 1);
+                let entries = (1..=size.min(60)).map(|id| format!("XADD {key} {id} field {value}"));
+                let group = [
+                    format!("XGROUP CREATE {key} group 0"),
+                    format!("XREADGROUP GROUP group first COUNT 2 STREAMS {key} >"),
+                ];
+                entries.chain(group).collect()
+            }
+            _ => panic!("unknown kind of value: {kind}"),
+        };
+        assert!(self.stores(&lines), "the disk is too small");
+    }
+
+    /// Returns the value of a key with all its state, and its deadline.
+    fn state(&mut self, key: &str) -> [Reply; 2] {
+        [self.run(&format!("DUMP {key}")), self.run(&format!("PEXPIRETIME {key}"))]
+    }
+
+    fn run_wrapped(&mut self, line: &str, wrapper: Wrapper) {
+        match wrapper {
+            Wrapper::None => _ = self.run(line),
+            Wrapper::Transaction => {
+                self.run("MULTI");
+                self.run(line);
+                let reply = self.ask("EXEC");
+                assert!(!reply.has_error(), "{line} in a transaction: {reply:?}");
+            }
+            Wrapper::Script => {
+                _ = self.run(&format!("EVAL return(redis.call(unpack(ARGV))) 0 {line}"))
+            }
+        }
+    }
+}
+
+fn items(reply: Reply) -> Vec<Reply> {
+    match reply {
+        Reply::Array(items) | Reply::Set(items) => items,
+        other => panic!("not an array: {other:?}"),
+    }
+}
+
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) => text.clone(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        other => panic!("not a string: {other:?}"),
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Wrapper {
+    None,
+    Transaction,
+    Script,
+}
+
+/// Commands that run on the full disk, with a key of their own.
+struct Trial {
+    /// The key that they must change.
+    key: Option<String>,
+    lines: Vec<String>,
+    wrapper: Wrapper,
+}
+
+/// Creates the keys for all cases. Fails if a command has no case.
+fn prepare_trials(client: &mut Client) -> Vec<Trial> {
+    let commands = client.allowed_commands();
+    let mut untried = commands.clone();
+    let mut trials = Vec::new();
+    for case in CASES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (kind, case) = case.split_once(' ').unwrap();
+        let (before, lines) = case.split_once("=>").unwrap_or(("", case));
+        let mut flags = Vec::new();
+        for line in lines.split(';').map(|line| line.trim().to_lowercase().replacen(' ', "|", 1)) {
+            let with_subcommand = line.split(' ').next().unwrap();
+            let names = [with_subcommand, with_subcommand.split('|').next().unwrap()];
+            let name = names.into_iter().find(|name| commands.contains_key(*name));
+            let name = name.unwrap_or_else(|| panic!("{line} needs no case"));
+            untried.remove(name);
+            flags.extend(commands[name].iter().map(String::as_str));
+        }
+        // The keyless commands that may be wrapped would remove the data of the other trials.
+        let wrappers = [
+            (Wrapper::None, true),
+            (Wrapper::Transaction, kind != "-" && !flags.contains(&"no_multi")),
+            (Wrapper::Script, kind != "-" && !flags.contains(&"noscript")),
+        ];
+        for (wrapper, _) in wrappers.into_iter().filter(|(_, is_allowed)| *is_allowed) {
+            for &size in if kind == "-" { &SIZES[..1] } else { &SIZES } {
+                let key = format!("key:{}", trials.len());
+                let other = format!("other:{}", trials.len());
+                let with_keys = |line: &str| line.replace("{key}", &key).replace("{other}", &other);
+                client.create(kind, &key, size);
+                if !before.is_empty() {
+                    client.run(&with_keys(before));
+                }
+                let lines = lines.split(';').map(with_keys).collect();
+                trials.push(Trial { key: (kind != "-").then_some(key), lines, wrapper });
+            }
+        }
+    }
+    assert!(untried.is_empty(), "commands without a case: {:?}", untried.keys());
+    trials
+}
+
+fn try_all_commands(client: &mut Client) {
+    let trials = prepare_trials(client);
+    client.0.call(&[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]);
+    let value = "x".repeat(2000);
+    client.fill(|number| format!("SET filler:{number} {value}"));
+    try_scripts(client);
+    let mut fillers = 0..;
+    for Trial { key, lines, wrapper } in trials {
+        // Takes what the earlier commands have freed.
+        while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
+        let before = key.as_ref().map(|key| client.state(key));
+        lines.iter().for_each(|line| client.run_wrapped(line, wrapper));
+        if let Some(key) = key {
+            assert!(Some(client.state(&key)) != before, "{lines:?}, {wrapper:?} changed nothing");
+        }
+    }
+    client.await_space();
+}
+
+/// A script may store something after its first write, or if it has the flag `allow-oom`.
+fn try_scripts(client: &mut Client) {
+    let store = "return redis.call('SET', 'of-script', string.rep('x', 5000))";
+    let mut eval =
+        |first: &str| client.0.ask(&["EVAL", &format!("{first}\n{store}"), "0"]).unwrap();
+    let refused = eval("");
+    assert!(matches!(&refused, Reply::Error(it) if it.starts_with("MISCONF")), "{refused:?}");
+    for first in ["redis.call('DEL', 'missing')", "#!lua flags=allow-oom"] {
+        assert_eq!(eval(first), Reply::Simple("OK".to_owned()), "{first}");
+    }
+}
+
+/// Fills the volume with one collection, and empties it by commands that remove elements. A producer
+/// tries to add more in the same pipeline.
+fn drain_collections(client: &mut Client) {
+    let value = "x".repeat(200);
+    for (add, length, remove) in [
+        ("RPUSH key {n}{v}", "LLEN key", "LPOP key 20"),
+        ("RPUSH key {n}{v}", "LLEN key", "LTRIM key 200 -1"),
+        ("SADD key {n}{v}", "SCARD key", "SPOP key 20"),
+        ("ZADD key {n} {n}{v}", "ZCARD key", "ZPOPMIN key 20"),
+    ] {
+        client.fill(|number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
+        assert!(client.number(length) > 1000, "{add}");
+        while client.number(length) > 0 {
+            client
+                .0
+                .send_all(&[vec!["SET", "produced", &value], remove.split(' ').collect()])
+                .unwrap();
+            client.0.reply().unwrap();
+            let reply = client.0.reply().unwrap();
+            assert!(!reply.has_error(), "{remove}: {reply:?}");
+        }
+        client.await_space();
+    }
+}
+
+fn fill_stream(client: &mut Client) {
+    client.run("XGROUP CREATE key group 0 MKSTREAM");
+    let value = "x".repeat(200);
+    client.fill(|number| format!("XADD key {number} field {value}"));
+    assert!(client.number("XLEN key") > 1000);
+}
+
+const READ: &str = "XREADGROUP GROUP group consumer COUNT 50 STREAMS key >";
+
+/// Reads, acknowledges and trims a stream that has filled the volume.
+fn consume_stream(client: &mut Client) {
+    fill_stream(client);
+    while let Reply::Array(mut streams) = client.run(READ) {
+        let entries = items(items(streams.remove(0)).remove(1));
+        let ids: Vec<_> = entries.into_iter().map(|entry| text(&items(entry)[0])).collect();
+        assert_eq!(client.number(&format!("XACK key group {}", ids.join(" "))), ids.len() as i64);
+        client.run(&format!("XTRIM key MINID {}", ids.last().unwrap()));
+    }
+    assert_eq!(client.number("XLEN key"), 1);
+    client.await_space();
+}
+
+/// The tombstones for these commands would need several times the reserve.
+fn trim_at_once(client: &mut Client) {
+    let value = "x".repeat(300);
+    for (add, trim, length, left) in [
+        ("XADD key * {n} {v}", "XTRIM key MAXLEN 0", "XLEN key", 0),
+        ("XADD key * {n} {v}", "XTRIM key MAXLEN 30", "XLEN key", 30),
+        ("RPUSH key {n}{v}", "LTRIM key -30 -1", "LLEN key", 30),
+        ("ZADD key {n} {n}{v}", "ZREMRANGEBYRANK key 0 -21", "ZCARD key", 20),
+    ] {
+        client.fill(|number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
+        client.run(trim);
+        assert_eq!(client.number(length), left, "{trim}");
+        client.await_space();
+    }
+}
+
+/// Pending entries are live data, so reading without acknowledging must stop before it has taken the
+/// space for removes.
+fn read_without_acknowledging(client: &mut Client) {
+    fill_stream(client);
+    let mut reads = 0;
+    while client.stores(&[READ.to_owned()]) {
+        reads += 1;
+        assert!(reads * 50 <= client.number("XLEN key"), "the whole stream is pending");
+    }
+    assert!(reads > 5, "only {reads} reads");
+    assert_eq!(client.number("XACK key group 1 2"), 2);
+    client.run("XTRIM key MAXLEN 0");
+    client.await_space();
+}
+
+fn on_single_server(durability: Durability, megabytes: u64, test: impl Fn(&mut Client)) {
+    let disk = SimDisk::new();
+    disk.set_capacity(megabytes << 20);
+    let machine = Machine::start_with(&disk, |config| {
+        config.durability = durability;
+        // As with the default size on a small volume, one segment can hold all data.
+        config.segment_size.0 = 16 << 20;
+    });
+    test(&mut Client(Connection::at_socket(machine.socket()).unwrap()));
+}
+
+/// Runs a test on the leader of three nodes with equal disks. No replica may stop.
+fn on_replicated_server(megabytes: u32, test: impl Fn(&mut Client)) {
+    let cluster = TestCluster::plan(3, None).with(&["--replicated"]);
+    let disks: Vec<_> =
+        (0..3).map(|node| SmallDisk::mount(&cluster.store(node), megabytes)).collect();
+    let cluster = cluster.begun();
+    let mut client = eventually_some("a node leads", || {
+        let mut clients =
+            (0..3).map(|node| Client(Connection::open(cluster.address(node)).unwrap()));
+        clients.find_map(|mut it| (text(&items(it.run("ROLE"))[0]) == "master").then_some(it))
+    });
+    test(&mut client);
+    for node in 0..3 {
+        assert_eq!(cluster.count_in_log(node, "stopped"), 0, "{}", cluster.log(node));
+    }
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn every_command_without_denyoom_works_on_a_single_server() {
+    on_single_server(Durability::Os, 6, try_all_commands);
+}
+
+#[test]
+fn a_collection_that_fills_a_single_server_is_drained() {
+    for durability in [Durability::Always, Durability::Os] {
+        on_single_server(durability, 1, drain_collections);
+        on_single_server(durability, 1, consume_stream);
+    }
+}
+
+#[test]
+fn a_collection_that_fills_a_single_server_is_trimmed_at_once() {
+    on_single_server(Durability::Os, 2, trim_at_once);
+}
+
+#[test]
+fn pending_entries_leave_a_single_server_the_space_for_removes() {
+    on_single_server(Durability::Os, 2, read_without_acknowledging);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn every_command_without_denyoom_works_on_a_replicated_server() {
+    on_replicated_server(8, try_all_commands);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_collection_that_fills_a_replicated_server_is_drained() {
+    on_replicated_server(3, |client| {
+        drain_collections(client);
+        consume_stream(client);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_collection_that_fills_a_replicated_server_is_trimmed_at_once() {
+    on_replicated_server(3, |client| {
+        trim_at_once(client);
+        read_without_acknowledging(client);
+    });
+}
