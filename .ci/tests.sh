@@ -194,15 +194,20 @@ fuzzed_servers() {
     need_programs python3
     build_programs
     # Before the allocator measured memory, seed 3 exceeded the limits by indexing, and seed 114 by an aggregation.
-    fuzz/server/run --programs "$PROGRAMS" --seeds 1..4
-    fuzz/server/run --programs "$PROGRAMS" --seeds 114..115
-    fuzz/server/run --programs "$PROGRAMS" --seeds 19..20
-    fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 2000 --topology replicated
+    # The check of copies deletes long values, so these seeds would no longer reach the same state with it.
+    fuzz/server/run --programs "$PROGRAMS" --seeds 3..4 --without-copies
+    fuzz/server/run --programs "$PROGRAMS" --seeds 114..115 --without-copies
+    fuzz/server/run --programs "$PROGRAMS" --seeds 19..20 --without-copies
+    # Before all formats had one validator, the first episode of each seed stored a key that no backup could restore.
+    fuzz/server/run --programs "$PROGRAMS" --seeds 1..3 --commands 1000
+    fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 1000 --topology replicated
     touch "$SCRATCH/planted"
     if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted fuzz/server/run --programs "$PROGRAMS" --seeds 0..1 >"$SCRATCH/report" 2>&1; then
         fail "the fuzzer has missed a panic"
     fi
     grep -aq 'FAILED.*planted panic' "$SCRATCH/report" || fail "$(cat "$SCRATCH/report")"
+    TMPDIR=$SCRATCH PLANTED_LOSS=1 fuzz/server/run --programs "$PROGRAMS" --seeds 1..2 --commands 10 >"$SCRATCH/report" 2>&1 || true
+    grep -aq 'FAILED.*differs' "$SCRATCH/report" || fail "the fuzzer has missed a lost key: $(cat "$SCRATCH/report")"
 }
 
 fuzzed_servers_with_fresh_seeds() {

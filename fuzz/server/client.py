@@ -28,6 +28,8 @@ class Client:
     def close(self):
         for connection in [*self.sockets.values(), *self.waiting]:
             connection.close()
+        self.sockets.clear()
+        self.waiting.clear()
 
     def may_wait(self, words):
         name = self.grammar.name_of(words)

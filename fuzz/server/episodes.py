@@ -3,6 +3,7 @@
 import itertools
 
 import documents
+import extremes
 from draw import Draw, encode
 from grammar import SCRIPTS, key
 from queries import Query
@@ -13,7 +14,7 @@ from steps import CURSOR, PAYLOAD, Step
 MAX_EPISODE_BYTES = 6 << 20
 
 
-def steps_of(seed, count, grammar, safety):
+def steps_of(seed, count, has_extremes, grammar, safety):
     """Steps with about `count` commands. Only the arguments and the server's grammar decide them."""
     for number in itertools.count():
         draw, size = Draw(f"{seed}/{number}"), 0
@@ -26,6 +27,9 @@ def steps_of(seed, count, grammar, safety):
             size += sum(len(word) for words in commands for word in words)
             if count <= 0 or size > MAX_EPISODE_BYTES:
                 break
+        # These commands have their own random numbers and are not counted, so they do not change the others of a seed.
+        for commands in extremes.steps_of(Draw(f"{seed}/{number}/extremes")) if has_extremes else []:
+            yield Step(0, [[encode(word) for word in words] for words in commands])
         yield Step(0, [])
         if count <= 0:
             return

@@ -3,6 +3,7 @@
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 import threading
@@ -94,6 +95,8 @@ class Servers:
     """While its `with` block runs, a thread checks all nodes, and kills them at the first finding."""
 
     def __init__(self, folder, programs, topology, settings):
+        # Spares are single servers that receive copies of the data, and no random commands.
+        self.folder, self.topology, self.spares = folder, topology, []
         self.programs, self.finding, self.lock, self.has_ended = programs, None, threading.Lock(), threading.Event()
         program, settings = programs / "aryavarth-server", SETTINGS | settings | TOPOLOGIES[topology]
         if topology == "single":
@@ -115,7 +118,7 @@ class Servers:
                 node.process.stop()
 
     def started(self):
-        return [node for node in self.nodes if node.process]
+        return [node for node in self.nodes + self.spares if node.process]
 
     def watch(self):
         while not self.has_ended.wait(0.02):
@@ -166,6 +169,25 @@ class Servers:
         with self.lock:
             for node in self.nodes:
                 node.start()
+
+    def add_spare(self, name, settings, fill=lambda _: None):
+        """Starts a spare after `fill` has written to its directory, and waits until it serves."""
+        node = Node(self.folder / name, self.programs / "aryavarth-server", settings)
+        (node.folder / "store").mkdir()
+        fill(node.folder / "store")
+        with self.lock:
+            node.start()
+            self.spares.append(node)
+        self.wait_for("service", lambda: self.serves(node))
+        return node
+
+    def remove_spare(self, node):
+        self.inspect()
+        self.check()
+        with self.lock:
+            self.spares.remove(node)
+        node.process.stop()
+        shutil.rmtree(node.folder)
 
     def found(self):
         self.spawn()

@@ -10,7 +10,7 @@ PAYLOAD = b"<payload>"
 
 
 class Step(NamedTuple):
-    """A pipeline of commands for one node. Without commands, it waits until all indexes are current."""
+    """A pipeline of commands for one node. A step without commands ends an episode: it waits for the indexes, and checks copies."""
 
     node: int
     commands: list
@@ -22,7 +22,7 @@ class Step(NamedTuple):
 
         lines = [" ".join(map(shown, words[:40])) + (f" …({len(words)} words)" * (len(words) > 40)) for words in self.commands[:8]]
         more = [f"…({len(self.commands)} commands)"] * (len(self.commands) > 8)
-        return "\n".join(f"  {line}" for line in lines + more) or "  (the wait for the indexes)"
+        return "\n".join(f"  {line}" for line in lines + more) or "  (the end of an episode)"
 
 
 def save(path, header, steps):
