@@ -35,6 +35,9 @@ pub enum Error {
     /// The server cannot read a shard, or cannot run a command.
     #[error("{0}")]
     Server(String),
+    /// A key of the backup cannot be restored. The text names the key and the reason.
+    #[error("{0}")]
+    Key(String),
     #[error("no backups at this place")]
     Empty,
     #[error("no complete full backup of all keys is old enough")]
@@ -56,6 +59,7 @@ impl Error {
             Error::NoFull | Error::Gap { .. } | Error::LogEnds { .. } | Error::NoLog(_) => {
                 Exit::ChangesLost
             }
+            Error::Key(_) => Exit::Input,
             Error::Empty => Exit::NoStore,
             Error::NotEmpty => Exit::NotEmpty,
             Error::Full(_) => Exit::DiskFull,

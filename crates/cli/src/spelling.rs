@@ -11,6 +11,7 @@ use std::borrow::Cow;
 
 use aryavarth::ValueTag;
 use aryavarth_values::types::{self, ValueType};
+pub use aryavarth_values::validity::named;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
@@ -46,15 +47,6 @@ pub fn spell_value(tag: ValueTag, bytes: &[u8]) -> (Option<JsonValue<'_>>, Optio
         Some(object) => (Some(JsonValue::Collection(collection_to_json(object))), None),
         None => (None, Some(to_base64(bytes))),
     }
-}
-
-/// A key in messages: `key "user:1"`. Long keys are cut off.
-pub fn named(key: &[u8]) -> String {
-    const LENGTH: usize = 100;
-    let text = String::from_utf8_lossy(key);
-    let start: String = text.chars().take(LENGTH).collect();
-    let rest = if start.len() < text.len() { "…" } else { "" };
-    format!("key {start:?}{rest}")
 }
 
 /// Encodes bytes as standard base64 with padding.

@@ -3,6 +3,8 @@
 //! No key expires meanwhile, as a later command may extend its lifetime. Keys whose deadlines have passed
 //! expire when the store is opened again.
 
+mod writer;
+
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,17 +14,32 @@ use aryavarth_resp::{Args, Decoded, Decoder, Limits, cmd};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::reserved::is_reserved;
 
+pub use self::writer::OnRefusal;
+use self::writer::Writer;
 use crate::backup::SETTINGS_OF_DATA;
-use crate::rdb_files::Applier;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::startup::start_private;
 
-/// Restores the keys with `prefix` to a new directory. Returns their number.
+/// The outcome of a restore.
+pub struct Restored {
+    /// Number of keys in the new store.
+    pub keys: u64,
+    /// A message for each key that was left out, with the reason.
+    pub skipped: Vec<String>,
+}
+
+/// Restores the keys with `prefix` to a new directory.
 ///
 /// # Errors
 /// The directory has an incomplete store then, which the caller must remove.
-pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) -> Result<u64> {
+pub fn restore(
+    archive: &Archive,
+    plan: &Plan,
+    directory: &Path,
+    prefix: &[u8],
+    on_refusal: OnRefusal,
+) -> Result<Restored> {
     let settings = plan.settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
@@ -33,17 +50,22 @@ pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) 
     let mut config = Config::load(&sources).map_err(failed)?;
     config.dir = directory.to_owned();
     let running = start_private(config, &sources).map_err(failed)?;
-    let keys = fill(running.server(), archive, plan, prefix);
+    let restored = fill(running.server(), archive, plan, prefix, on_refusal);
     running.server().shutdown();
     let closed = running.wait().map_err(failed);
-    keys.and_then(|keys| closed.map(|()| keys))
+    restored.and_then(|restored| closed.map(|()| restored))
 }
 
-fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> Result<u64> {
-    let mut writer =
-        Writer { applier: Applier::open(&server.workers).map_err(failed)?, database: 0 };
-    plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
-    writer.flush(0)?;
+fn fill(
+    server: &Arc<Server>,
+    archive: &Archive,
+    plan: &Plan,
+    prefix: &[u8],
+    on_refusal: OnRefusal,
+) -> Result<Restored> {
+    let mut writer = Writer::open(server, on_refusal)?;
+    plan.replay(archive, &mut |entry| writer.run(entry.database, entry.command))?;
+    let skipped = writer.remove_skipped()?;
     if !prefix.is_empty() {
         keep_indexes_of(server, prefix)?;
     }
@@ -62,12 +84,12 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
                     .read_entry(keyspace, &key, |it| it.expires_at.is_none_or(|at| at > now));
                 kept += u64::from(is_live.map_err(failed)? == Some(true));
             } else {
-                writer.run(database.0, &cmd("DEL").arg(key).packed())?;
+                writer.run(database.0, cmd("DEL").arg(key).packed())?;
             }
         }
     }
     writer.flush(0)?;
-    Ok(kept)
+    Ok(Restored { keys: kept, skipped })
 }
 
 /// Keeps the indexes that may have keys with `prefix`. Functions belong to no key.
@@ -79,33 +101,6 @@ fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
         Ok(())
     });
     changed.map_err(failed)
-}
-
-struct Writer {
-    applier: Applier<'static>,
-    /// The selected database.
-    database: u16,
-}
-
-impl Writer {
-    fn run(&mut self, database: u16, command: &[u8]) -> Result<()> {
-        check_command(&mut Decoder::default(), command)?;
-        if std::mem::replace(&mut self.database, database) != database {
-            self.applier.add(&cmd("SELECT").number(database.into()), 0);
-        }
-        self.applier.add_packed(0, |batch| {
-            batch.extend_from_slice(command);
-            Ok::<u64, Error>(1)
-        })?;
-        if self.applier.is_full() { self.flush(1) } else { Ok(()) }
-    }
-
-    fn flush(&mut self, in_flight: usize) -> Result<()> {
-        match self.applier.flush(in_flight).map_err(failed)?.first() {
-            Some(refused) => Err(failed(&refused.error)),
-            None => Ok(()),
-        }
-    }
 }
 
 /// Checks that an entry is one whole command. The server would wait for the rest of a shorter one.

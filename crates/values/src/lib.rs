@@ -11,6 +11,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `types` | the trait of all collections, and the table of types |
+//! | `validity` | the rules that a value satisfies in every format |
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
 //! | `module` | all further types: their trait, and their stored form |
 //! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
@@ -58,3 +59,4 @@ pub mod stream;
 pub mod table;
 pub mod time_to_live;
 pub mod types;
+pub mod validity;

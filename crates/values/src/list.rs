@@ -13,6 +13,7 @@ use super::elements::{Element, MIDDLE, Part, Put, SPACING, Scattered, position_s
 use super::integer;
 use super::rdb::Object;
 use super::types::{Collection, Exchange, ValueType};
+use super::validity::{self, Defect};
 
 /// Maximum bytes of a packed length: enough for 32 bits.
 const MAX_WIDTH: usize = 5;
@@ -290,21 +291,20 @@ impl Exchange for List {
     }
 
     /// Checks the lengths before and behind each item, and the number of items.
-    fn is_valid(&self) -> bool {
+    fn admit(self) -> Result<List, Defect> {
         let (mut rest, mut count) = (&self.packed[..], 0);
         while let Some((length, width)) = unpack_length(rest.iter()) {
             let (Some(before), Some(behind)) =
                 (rest.get(..width), rest.get(width + length..2 * width + length))
             else {
-                return false;
+                return Err(Defect::Malformed);
             };
-            if !before.iter().eq(behind.iter().rev()) {
-                return false;
-            }
+            validity::require(before.iter().eq(behind.iter().rev()), Defect::Malformed)?;
             rest = &rest[2 * width + length..];
             count += 1;
         }
-        rest.is_empty() && count == self.count && count > 0
+        validity::require(rest.is_empty() && count == self.count, Defect::Malformed)?;
+        validity::check_length(count).map(|()| self)
     }
 }
 

@@ -13,6 +13,10 @@
 //!
 //! Numbers are little-endian. The length behind an item is written in groups of 7 bits, so that
 //! Redis can also read backwards. The number of items is 65535 if there are more.
+//!
+//! If an item has exactly 16,383, 2,097,151 or 268,435,455 bytes, older releases of Redis pad the
+//! length behind it with a leading zero byte. Redis 8.8 refuses this padding, so both forms are
+//! read here, and the shorter one is written.
 
 use std::borrow::Cow;
 
@@ -22,6 +26,8 @@ use crate::integer;
 pub const HEADER: usize = 6;
 const END: u8 = 0xff;
 const SHORTEST: usize = HEADER + 1;
+/// The lengths of items, in bytes, that older releases of Redis pad.
+const PADDED: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
 
 /// An integer or a text. A text that is an integer is stored as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +85,10 @@ pub fn is_valid(pack: &[u8]) -> bool {
         let Some((_, length)) = decode(rest) else { return false };
         back.clear();
         write_back_length(length, &mut back);
+        if is_padded(length, &rest[length..]) {
+            back[0] |= 0x80;
+            back.insert(0, 0);
+        }
         if rest.get(length..length + back.len()) != Some(&back) {
             return false;
         }
@@ -90,6 +100,30 @@ pub fn is_valid(pack: &[u8]) -> bool {
     }
     let count = u16::from_le_bytes([pack[4], pack[5]]);
     rest.len() == 1 && (count == u16::MAX || usize::from(count) == found)
+}
+
+/// Returns whether the length behind an item of `length` bytes is padded. `behind` begins with it.
+fn is_padded(length: usize, behind: &[u8]) -> bool {
+    length >= PADDED[0] && PADDED.contains(&length) && behind.first() == Some(&0)
+}
+
+/// Encodes a listpack again without padded lengths. Returns `None` if it has none.
+pub fn without_padding(pack: &[u8]) -> Option<Vec<u8>> {
+    if pack.len() <= PADDED[0] {
+        return None;
+    }
+    let mut items = Items::of(pack);
+    loop {
+        let rest = pack.get(items.position()..)?;
+        let (_, length) = decode(rest)?;
+        if is_padded(length, &rest[length..]) {
+            break;
+        }
+        items.next()?;
+    }
+    let mut unpadded = empty();
+    append(&mut unpadded, Items::of(pack));
+    Some(unpadded)
 }
 
 /// Appends items to a listpack.
@@ -177,8 +211,10 @@ impl<'a> Iterator for Items<'a> {
     type Item = Item<'a>;
 
     fn next(&mut self) -> Option<Item<'a>> {
-        let (item, length) = decode(self.pack.get(self.position..)?)?;
-        self.position += length + back_length(length);
+        let rest = self.pack.get(self.position..)?;
+        let (item, length) = decode(rest)?;
+        let padding = usize::from(is_padded(length, &rest[length..]));
+        self.position += length + padding + back_length(length);
         Some(item)
     }
 }
@@ -268,13 +304,13 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// Number of bytes that hold the length behind an item. The limits are those of Redis.
+/// Number of bytes that hold the length behind an item. The limits are those of Redis 8.8.
 pub fn back_length(length: usize) -> usize {
     match length {
         0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
+        128..=16_383 => 2,
+        16_384..=2_097_151 => 3,
+        2_097_152..=268_435_455 => 4,
         _ => 5,
     }
 }

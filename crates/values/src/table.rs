@@ -11,7 +11,6 @@
 //! element searches all names, which costs less than an index. A command that changes many needs
 //! linear time.
 
-use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 /// Maximum number of rows that are always searched without an index.
@@ -141,12 +140,6 @@ impl<T: Copy> Table<T> {
             row.is_removed = !keep(row.content);
             self.removed += usize::from(row.is_removed);
         }
-    }
-
-    /// Whether no name repeats, in a table that was decoded.
-    pub fn has_unique_names(&self) -> bool {
-        let mut seen = HashSet::with_capacity(self.len());
-        self.iter().all(|(name, _)| seen.insert(name))
     }
 
     /// The names and contents, in the order of insertion.

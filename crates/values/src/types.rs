@@ -16,6 +16,7 @@ use crate::elements::{
 use crate::json::{self, tree};
 use crate::module::{self, Header, ModuleValue};
 use crate::rdb::Object;
+use crate::validity::{self, Defect};
 use crate::{chunks, hash, integer};
 
 /// A value with elements. A small one is stored in one record, a large one in many, see
@@ -108,12 +109,17 @@ pub trait Exchange: Collection {
 
     fn into_object(self) -> Object;
 
-    /// `None` if the object has another type, or is not valid.
+    /// Converts an object that [`validity::check`] has accepted. Returns `None` if it has another
+    /// type.
     fn from_object(object: Object) -> Option<Self>;
 
-    /// Whether commands could have created this decoded collection. Checks what
-    /// [`decode`](Collection::decode) believes, such as that no name repeats.
-    fn is_valid(&self) -> bool;
+    /// Checks a collection that was decoded from bytes of unknown origin: first the parts of the
+    /// stored form that [`decode`](Collection::decode) trusts, and then the rules of [`validity`].
+    /// Returns the collection that should be stored.
+    ///
+    /// # Errors
+    /// The first defect that was found.
+    fn admit(self) -> Result<Self, Defect>;
 }
 
 /// The result of [`scatter`].
@@ -176,14 +182,26 @@ pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Whether commands could have stored this value, which is no root. Checks each byte, for values of
-/// unknown origin.
-pub fn is_valid(tag: ValueTag, bytes: &[u8]) -> bool {
-    functions(tag, bytes).is_some_and(|functions| match functions {
-        Functions::String => true,
-        Functions::Collection(it) => (it.is_valid)(bytes),
-        Functions::Module(_) => Header::of_packed(bytes).is_some_and(|(it, _)| it.is_valid()),
-    })
+/// Validates a value in its stored form whose origin is unknown, and returns the bytes to store.
+///
+/// Unlike [`unpack`] followed by [`pack`], this allocates no string for each element.
+///
+/// # Errors
+/// The first defect that was found. A root and an unknown type are [`Defect::Malformed`].
+pub fn admit(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, Defect> {
+    match functions(tag, &bytes).ok_or(Defect::Malformed)? {
+        Functions::String => Ok(bytes),
+        Functions::Collection(it) => (it.admit)(bytes),
+        Functions::Module(it) => {
+            let (header, body) = Header::of_packed(&bytes).ok_or(Defect::Malformed)?;
+            let (state, body_length) = (it.normalize)(header.state).ok_or(Defect::Malformed)?;
+            validity::require(body_length == body.len(), Defect::Malformed)?;
+            if state == header.state {
+                return Ok(bytes);
+            }
+            Ok([&Header { state: &state, ..header }.encode(), body].concat())
+        }
+    }
 }
 
 /// Calls `put` with all elements that a large collection has in the store, see
@@ -244,14 +262,19 @@ pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
     }
 }
 
-/// The tag and the bytes with which a value is stored. `None` if it is not valid.
-pub fn pack(object: Object) -> Option<(ValueTag, Vec<u8>)> {
-    let tag = object.value_type().tag();
-    match object {
-        Object::String(bytes) => Some((tag, bytes)),
-        Object::Module(value) => Some((tag, value.pack())),
-        object => (collection(object.value_type())?.pack)(object).map(|bytes| (tag, bytes)),
-    }
+/// Validates a value, and returns the tag and the bytes with which it is stored.
+///
+/// # Errors
+/// The first defect that was found.
+pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), Defect> {
+    validity::check(&object)?;
+    let value_type = object.value_type();
+    let bytes = match object {
+        Object::String(bytes) => Some(bytes),
+        Object::Module(value) => Some(value.pack()),
+        object => collection(value_type).and_then(|it| (it.pack)(object)),
+    };
+    Ok((value_type.tag(), bytes.ok_or(Defect::Malformed)?))
 }
 
 const HASH_TAG: ValueTag = ValueType::Hash.tag();
@@ -312,6 +335,10 @@ pub fn record(
 mod tests {
     use super::*;
     use crate::rdb::{self, Field};
+
+    fn is_valid(tag: ValueTag, bytes: &[u8]) -> bool {
+        admit(tag, bytes.to_vec()).is_ok()
+    }
 
     /// A stored collection of each type, as `pack` returns it.
     fn stored() -> Vec<(ValueTag, Vec<u8>)> {
@@ -382,7 +409,7 @@ mod tests {
                         continue;
                     }
                     let object = unpack(tag, &changed).unwrap();
-                    assert!(pack(object).is_some(), "bit {bit} of byte {place} of {tag:?}");
+                    assert!(pack(object).is_ok(), "bit {bit} of byte {place} of {tag:?}");
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use aryavarth_values::rdb::{
     Entry, EntryId, Field, Item, Object, RdbError, RdbReader, Unsupported, Value, is_rdb_file,
 };
+use aryavarth_values::validity::Defect;
 use proptest::prelude::*;
 
 const ALL_TYPES: &[u8] = include_bytes!("rdb_files/all-types.rdb");
@@ -232,8 +233,12 @@ fn long_and_malformed_values_are_passed_over() {
         matches!(&items[0], Item::Entry(it) if matches!(**it, Entry { value: Value::TooLong, .. }))
     );
     assert_eq!(items.len(), 2);
-    for malformed in [&b"\x01\x01k\0"[..], b"\x10\x01k\x01a", b"\x02\x01k\x02\x01a\x01a"] {
-        assert_eq!(values(b"REDIS0009", malformed), [Value::Malformed]);
+    for (bytes, value) in [
+        (&b"\x01\x01k\0"[..], Value::Invalid(Defect::Empty)),
+        (b"\x10\x01k\x01a", Value::Malformed),
+        (b"\x02\x01k\x02\x01a\x01a", Value::Invalid(Defect::RepeatedName)),
+    ] {
+        assert_eq!(values(b"REDIS0009", bytes), [value]);
     }
 }
 

@@ -423,6 +423,10 @@ pub struct Restore {
     /// Restore only the keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with = "replace")]
     pub prefix: Option<OsString>,
+    /// Leave out keys that cannot be restored, with a warning for each; without it, the first such
+    /// key fails the restore
+    #[arg(long)]
+    pub skip_unreadable: bool,
 }
 
 #[derive(Debug, Args)]
@@ -453,6 +457,10 @@ pub struct Import {
     /// From Redis: exit code 9 if some keys cannot be copied
     #[arg(long)]
     pub strict: bool,
+    /// Leave out invalid keys and lines of a file, with a warning for each; without it, the import
+    /// ends at the first one
+    #[arg(long, conflicts_with_all = ["from", "strict"])]
+    pub skip_unreadable: bool,
     /// Replace search indexes and libraries of functions that have the same names; without it, those
     /// of the target stay, with a warning if they differ
     #[arg(long)]
@@ -483,6 +491,10 @@ pub struct Export {
     /// key may reappear
     #[arg(long)]
     pub skip_damaged: bool,
+    /// Leave out keys whose values are invalid, with a warning for each; without it, the first such
+    /// key fails the export
+    #[arg(long)]
+    pub skip_unreadable: bool,
     /// Write the file even if it lacks something, such as other databases in tsv; without it, the
     /// command fails and counts what would be lost
     #[arg(long)]

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use self::losses::{Losses, OnLoss};
 use self::source::Source;
+use super::unreadable::UnreadableKeys;
 use super::{Context, Location};
 use crate::arguments::Export as Arguments;
 use crate::exit::Exit;
@@ -33,8 +34,10 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     };
     let mut source = Source::open(context, on_corruption)?;
     let mut target = Target::create(&arguments.file, output)?;
-    let (mut corruption, mut lost) =
-        (Corruption { on_corruption, style, left_out: 0 }, Losses::default());
+    let may_skip = arguments.skip_unreadable || arguments.skip_damaged || arguments.allow_loss;
+    let unreadable = UnreadableKeys::new(may_skip, style);
+    let mut corruption = Corruption { on_corruption, style, left_out: 0, unreadable };
+    let mut lost = Losses::default();
     if let Source::Directory(_, skipped) = &source {
         skipped.iter().for_each(|error| corruption.leave_out(error));
     }
@@ -55,8 +58,9 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     {
         note_rdb_file(directory, file)?;
     }
-    let left_out = corruption.left_out;
-    report(&arguments.file, written, left_out, output)?;
+    report(&arguments.file, written, &corruption, output)?;
+    let invalid = if arguments.skip_damaged { corruption.unreadable.count() } else { 0 };
+    let left_out = corruption.left_out + invalid;
     if left_out == 0 {
         return Ok(());
     }
@@ -127,16 +131,23 @@ pub enum OnCorruption {
     LeaveOut,
 }
 
-/// Corrupt records.
+/// Corrupt records, and intact records with invalid values.
 pub struct Corruption {
     on_corruption: OnCorruption,
     style: Style,
     left_out: u64,
+    unreadable: UnreadableKeys,
 }
 
 impl Corruption {
     fn stopping() -> Corruption {
-        Corruption { on_corruption: OnCorruption::Stop, style: Style::Text, left_out: 0 }
+        let unreadable = UnreadableKeys::ignored();
+        Corruption {
+            on_corruption: OnCorruption::Stop,
+            style: Style::Text,
+            left_out: 0,
+            unreadable,
+        }
     }
 
     /// Skips a record that cannot be read, if the user wants that.
@@ -160,10 +171,12 @@ fn is_of_one_record(error: &Error) -> bool {
 }
 
 /// Prints the result, on standard error if the records go to standard output.
-fn report(place: &Place, written: u64, left_out: u64, output: &mut Output) -> Result<()> {
-    let json = json!({ "records": written, "damaged": left_out });
+fn report(place: &Place, written: u64, corruption: &Corruption, output: &mut Output) -> Result<()> {
+    let mut json = json!({ "records": written, "damaged": corruption.left_out });
+    let mut text = format!("exported {}", counted(written, "record"));
+    corruption.unreadable.add_to_result(&mut json, &mut text);
     if !place.is_standard_output() {
-        return output.result(&json, &format!("exported {}", counted(written, "record")));
+        return output.result(&json, &text);
     }
     if output.style() == Style::Json {
         print_to_stderr(&to_json(&json));

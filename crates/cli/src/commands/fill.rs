@@ -51,8 +51,10 @@ impl Acknowledge {
 pub enum OnRefusal {
     /// Fail.
     Stop,
-    /// Store all others.
+    /// Store all others, and name the first skipped records.
     Skip,
+    /// Store all others, and name each skipped record.
+    SkipAndNameAll,
 }
 
 /// Maximum number of skipped records that are named.
@@ -190,7 +192,7 @@ impl<'a> Filler<'a> {
             }
         };
         let stored = outcome.records - refused.len() as u64;
-        let is_skipped = |record: &&Refused| self.on_refusal == OnRefusal::Skip && record.is_unfit;
+        let is_skipped = |record: &&Refused| self.on_refusal != OnRefusal::Stop && record.is_unfit;
         let skipped = refused.iter().take_while(is_skipped).count();
         let failed = refused.drain(skipped..).next();
         self.skip(refused);
@@ -216,7 +218,9 @@ impl<'a> Filler<'a> {
 
     fn skip(&mut self, refused: Vec<Refused>) {
         self.refused += refused.len() as u64;
-        let unnamed = MAX_NAMED.saturating_sub(self.reasons.len());
+        let most =
+            if self.on_refusal == OnRefusal::SkipAndNameAll { usize::MAX } else { MAX_NAMED };
+        let unnamed = most.saturating_sub(self.reasons.len());
         self.reasons.extend(refused.into_iter().take(unnamed).map(|record| record.failure));
     }
 

@@ -2,6 +2,7 @@
 //! and that of RDB files of Redis in [`rdb`].
 //!
 //! If a line is invalid, all records before it are stored, and the message contains their number.
+//! With `--skip-unreadable`, the line is named in a warning, and the import continues.
 
 mod rdb;
 
@@ -13,7 +14,8 @@ use serde_json::json;
 
 use self::rdb::Databases;
 use super::definitions::Definitions;
-use super::fill::{Acknowledge, Filler, Unfit};
+use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
+use super::unreadable::{self, UnreadableKeys};
 use super::{Context, copy};
 use crate::arguments::Import;
 use crate::command_line::CommandLine;
@@ -64,11 +66,16 @@ fn from_file(
     let ingest = context.fill()?;
     let acknowledge = Acknowledge::of(arguments);
     let mut definitions = Definitions::new(arguments, arguments.db, context, output.style());
+    let mut unreadable = UnreadableKeys::new(arguments.skip_unreadable, output.style());
     let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
+    if arguments.skip_unreadable {
+        filler.on_refusal = OnRefusal::SkipAndNameAll;
+    }
     let mut databases = Databases::new(arguments, context);
-    let read =
-        lines(&mut filler, &mut databases, &mut definitions, source, format, &place.input_name());
+    let file = (source, format, place.input_name());
+    let read = lines(&mut filler, &mut databases, &mut definitions, &mut unreadable, file);
     let result = finish(&mut filler, read);
+    report_refused(&filler, &mut unreadable)?;
     let (records, batches) = (filler.stored, filler.batches);
     let closed = filler.close();
     result?;
@@ -76,8 +83,18 @@ fn from_file(
     if output.style() == Style::Text && acknowledge == Acknowledge::EachBatch {
         return Ok(());
     }
-    let json = json!({ "records": records, "batches": batches });
-    output.result(&json, &format!("imported {}", counted(records, "record")))
+    let mut json = json!({ "records": records, "batches": batches });
+    let mut text = format!("imported {}", counted(records, "record"));
+    unreadable.add_to_result(&mut json, &mut text);
+    output.result(&json, &text)
+}
+
+/// Reports the records that were skipped because the server has refused them.
+fn report_refused(filler: &Filler<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
+    filler.reasons.iter().try_for_each(|reason| match reason {
+        Failure::Reported { message, .. } => unreadable.skip(message),
+        Failure::Shown { .. } | Failure::ReaderGone => Ok(()),
+    })
 }
 
 /// Fails with [`Exit::Input`] if the file is a directory, such as a store or a backup.
@@ -163,9 +180,8 @@ fn lines(
     filler: &mut Filler<'_>,
     databases: &mut Databases,
     definitions: &mut Definitions,
-    mut source: Source,
-    format: Format,
-    name: &str,
+    unreadable: &mut UnreadableKeys,
+    (mut source, format, name): (Source, Format, String),
 ) -> std::result::Result<(), Stop> {
     let mut progress = Progress::new("importing", Unit::Bytes);
     let mut line = Vec::new();
@@ -173,8 +189,15 @@ fn lines(
     while source.read_line(&mut line, MAX_LINE_LENGTH)? {
         number += 1;
         bytes += line.len() as u64;
-        let item = read(&line, format, number)
-            .map_err(|detail| Stop::BadLine(format!("{name}:{number}: {detail}")))?;
+        let item = match read(&line, format, number) {
+            Ok(item) => item,
+            // The rest of a line that is too long would be mistaken for the next line.
+            Err(detail) if unreadable.may_skip() && line.len() < MAX_LINE_LENGTH => {
+                unreadable.skip(&format!("{name}:{number}: {detail}"))?;
+                None
+            }
+            Err(detail) => return Err(Stop::BadLine(format!("{name}:{number}: {detail}"))),
+        };
         match item {
             Some(Item::Record(database, operation)) if databases.select(database, filler)? => {
                 filler.add(operation)?;
@@ -232,7 +255,7 @@ fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Resul
             committed.map_err(after)?;
             let Err(Stop::BadLine(message)) = read else { return Ok(()) };
             let message = format!("{message}; stored before this line: {stored}");
-            Err(Failure::new(Exit::Input, message))
+            Err(Failure::new(Exit::Input, message).hinted(Exit::Input, unreadable::ADVICE))
         }
     }
 }

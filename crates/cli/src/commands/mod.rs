@@ -26,6 +26,7 @@ mod serve;
 mod set;
 mod skipped;
 mod stats;
+mod unreadable;
 mod verify;
 
 use std::path::{Path, PathBuf};

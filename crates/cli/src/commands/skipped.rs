@@ -19,7 +19,6 @@ pub struct Skipped {
     pub types: BTreeMap<String, u64>,
     pub keys_too_long: u64,
     pub values_too_long: u64,
-    pub values_malformed: u64,
     /// Keys that the target server refused because of their name or value.
     pub refused: u64,
     /// Keys that were removed before their values were read.
@@ -89,8 +88,7 @@ impl Skipped {
     /// Number of existing keys that cannot be stored here.
     fn unfit(&self) -> u64 {
         let types: u64 = self.types.values().sum();
-        let values = self.values_too_long + self.values_malformed;
-        types + self.keys_too_long + values + self.refused
+        types + self.keys_too_long + self.values_too_long + self.refused
     }
 
     /// The reasons as text: `3 values of type vectorset, 1 key too long`. `None` if all keys were
@@ -103,7 +101,6 @@ impl Skipped {
         let others = [
             (self.keys_too_long, "key", " too long"),
             (self.values_too_long, "value", " too long"),
-            (self.values_malformed, "malformed value", ""),
             (self.refused, "key", " refused by the server"),
             (self.vanished, "key", " that vanished meanwhile"),
             (self.expired, "expired key", ""),

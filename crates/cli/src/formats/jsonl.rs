@@ -11,23 +11,25 @@
 //! ```
 //!
 //! Bytes that are not UTF-8 are encoded in base64. `expires_at` is in milliseconds since 1970. Values
-//! without `type` are strings. For others, see [`collections`](super::collections). A value that is
-//! malformed or of an unknown type has its stored bytes in `value_base64`. The other spellings of KVS1
+//! without `type` are strings. For others, see [`collections`](super::collections). A value
+//! of an unknown type has its stored bytes in `value_base64`. The other spellings of KVS1
 //! are read, too, but they do not support these extensions.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 use aryavarth::kvs1::{self, Command};
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_values::catalog::{Entry, IndexEntry};
 use aryavarth_values::rdb::entry_of_library;
 use aryavarth_values::types::{self, ValueType};
+use aryavarth_values::validity::Defect;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{Item, Operation, collections};
 use crate::spelling::{
-    JsonValue, from_base64, spell, spell_value, tag_named, to_base64, type_name,
+    JsonValue, from_base64, named, spell, spell_value, tag_named, to_base64, type_name,
 };
 use crate::store::Record;
 
@@ -244,11 +246,12 @@ impl Line {
         match self.cmd.to_ascii_lowercase().as_str() {
             "set" => {
                 let tag = self.value_type.as_deref().map_or(Ok(ValueTag::PLAIN), tag_named)?;
-                let named = self.value_type.and_then(|name| ValueType::named(name.as_bytes()));
+                let named_type = self.value_type.and_then(|name| ValueType::named(name.as_bytes()));
                 let expires_at = self.expires_at.map(UnixMillis);
                 let text = match (self.value, &self.value_base64) {
                     (Some(json @ (Value::Array(_) | Value::Object(_))), None) => {
-                        let value = collection(tag, named, json)?;
+                        let value = collection(tag, named_type, json)
+                            .map_err(|detail| format!("{}: {detail}", named(&key)))?;
                         return Ok(Operation::Set { key, value, tag, expires_at });
                     }
                     (Some(Value::String(text)), _) if tag == ValueTag::PLAIN => Some(text),
@@ -258,11 +261,10 @@ impl Line {
                 };
                 let value = bytes("value", text, self.value_base64)?;
                 let value = value.ok_or("\"value\" is missing")?;
-                if let Some(named) = named.filter(|it| ValueType::of(tag, &value) != Some(*it)) {
-                    return Err(format!("\"value\" is not a valid {}", named.name()));
-                }
                 // A collection as it is stored may have the deadline of its key.
                 let expires_at = types::key_deadline(tag, &value, expires_at);
+                let value = stored(tag, named_type, value)
+                    .map_err(|detail| format!("{}: {detail}", named(&key)))?;
                 Ok(Operation::Set { key, value, tag, expires_at })
             }
             "remove" | "rm"
@@ -285,11 +287,21 @@ fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Ve
     let value_type = named.or(ValueType::of(tag, &[])).filter(is_collection);
     let value_type =
         value_type.ok_or("\"value\" is a collection, but \"type\" does not name one")?;
-    let name = value_type.name();
-    let object = collections::from_json(value_type, json)
-        .map_err(|detail| format!("\"value\" is not a valid {name}: {detail}"))?;
-    let packed = types::pack(object).map(|(_, bytes)| bytes);
-    packed.ok_or_else(|| format!("\"value\" is not a valid {name}: names repeat, or ids descend"))
+    let object = collections::from_json(value_type, json).map_err(|it| invalid(value_type, it))?;
+    types::pack(object).map(|(_, bytes)| bytes).map_err(|defect| invalid(value_type, defect))
+}
+
+/// Validates a value in its stored form. One of an unknown type is accepted as it is.
+fn stored(tag: ValueTag, named: Option<ValueType>, value: Vec<u8>) -> Result<Vec<u8>, String> {
+    match (named, ValueType::of(tag, &value)) {
+        (Some(named), found) if found != Some(named) => Err(invalid(named, Defect::Malformed)),
+        (_, Some(found)) => types::admit(tag, value).map_err(|defect| invalid(found, defect)),
+        (_, None) => Ok(value),
+    }
+}
+
+fn invalid(value_type: ValueType, reason: impl Display) -> String {
+    format!("\"value\" is not a valid {}: {reason}", value_type.name())
 }
 
 fn bytes(

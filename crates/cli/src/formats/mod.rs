@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn only_jsonl_has_types() {
-        for number in [4, ValueTag::MAX] {
+        for number in [6, ValueTag::MAX] {
             let tag = ValueTag::new(number);
             let record = Record { tag, ..entry(b"key", b"\0\xff", None) };
             let written = line(Format::Jsonl, &record);

@@ -204,7 +204,7 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
     let Some(value) = value else { return Ok(Item::Vanished(key)) };
     Ok(match kind {
         Kind::String => Item::Record(Record::string(key, value, expires_at)),
-        Kind::Other(kind) => match restore(&value).and_then(types::pack) {
+        Kind::Other(kind) => match restore(&value).and_then(|object| types::pack(object).ok()) {
             Some((tag, value)) => {
                 Item::Record(Record { key, value, tag, version: None, expires_at })
             }

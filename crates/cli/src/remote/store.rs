@@ -189,21 +189,34 @@ impl RemoteStore {
         query: &Query<'_>,
         each: &mut dyn FnMut(Record) -> Result<Flow>,
     ) -> Result<u64> {
+        let mut left_out = 0;
+        self.list_items(query, &mut |item| {
+            let Item::Record(record) = item else {
+                left_out += 1;
+                return Ok(Flow::Continue);
+            };
+            each(record)
+        })?;
+        Ok(left_out)
+    }
+
+    /// Calls `each` once for every key of the query, including those whose values cannot be read.
+    pub fn list_items(
+        &mut self,
+        query: &Query<'_>,
+        each: &mut dyn FnMut(Item) -> Result<Flow>,
+    ) -> Result<()> {
         let times = if query.detail.has_expiry() { Some(self.times()?) } else { None };
-        let (mut left_out, mut seen) = (0, Seen::new());
+        let mut seen = Seen::new();
         across_failovers(&mut self.link, |link, wait| {
             at_each(link, |link| {
                 list_node(link, query, times, &mut seen, &mut |item| {
                     wait.reset();
-                    let Item::Record(record) = item else {
-                        left_out += 1;
-                        return Ok(Flow::Continue);
-                    };
-                    each(record)
+                    each(item)
                 })
             })
         })?;
-        Ok(left_out)
+        Ok(())
     }
 }
 

@@ -19,6 +19,7 @@ mod scripts;
 mod server;
 mod server_kill;
 mod transfer;
+mod unreadable;
 mod upkeep;
 mod values;
 mod ways_out;

@@ -33,7 +33,7 @@ fn jsonl_comes_back() {
         "\n",
         r#"{"cmd":"Set","key":"0","value":"\u0000"}"#,
         "\n",
-        r#"{"cmd":"Set","key":"h","type":"hash","value_base64":"AP8="}"#,
+        r#"{"cmd":"Set","key":"h","type":"6","value_base64":"AP8="}"#,
         "\n",
     );
     comes_back("file.jsonl", text.as_bytes(), &[]);
@@ -45,8 +45,7 @@ fn jsonl_comes_back() {
 fn collections_are_named_and_not_shown() {
     let place = Place::new();
     let line = r#"{"cmd":"Set","key":"h","type":"hash","value_base64":"AP8="}"#;
-    place.write("h.jsonl", line);
-    place.text(&["import", "h.jsonl"]);
+    crate::unreadable::plant(&place, b"h", aryavarth_values::types::ValueType::Hash, b"\0\xff");
     let refused = place.run(&["get", "h"]).failure();
     let output = String::from_utf8_lossy(&refused.get_output().stderr).into_owned();
     assert!(output.contains("key \"h\" has a value of type hash, not a string"), "{output}");

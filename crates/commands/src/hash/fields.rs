@@ -72,6 +72,11 @@ pub(super) fn parse_deadline(
     }
     let deadline = Expiry { amount, unit, base }.of_a_key(cx.beginning());
     // The clock by which fields expire may be behind the time of day.
-    let deadline = deadline.map(|at| at.max(0).unsigned_abs()).filter(|at| *at <= LATEST_DEADLINE);
+    let deadline = deadline.map(|at| at.max(0).unsigned_abs());
+    // That clock may also be ahead, which must not make the latest deadline of a backup fail.
+    let deadline = match cx.caller.sender.is_trusted() {
+        true => deadline.map(|at| at.min(LATEST_DEADLINE)),
+        false => deadline.filter(|at| *at <= LATEST_DEADLINE),
+    };
     deadline.map(UnixMillis).ok_or(CommandError::InvalidExpiry(cx.spec.full_name))
 }

@@ -209,14 +209,19 @@ fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let parse = |text| StreamId::parse(text, 0).map_err(CommandError::because);
     let last_id = parse(&args[2])?;
     let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
+    // A backup or a file sets the counters that the stream had, even if they have overflowed.
+    let is_replayed = cx.caller.sender.is_trusted();
     for at in (3..args.len()).step_by(2) {
         let Some(value) = args.get(at + 1) else { return Err(CommandError::Syntax) };
         if args.is(at, "ENTRIESADDED") {
-            let count = u64::try_from(parse_integer(value)?);
-            entries_added = Some(count.map_err(|_| NEGATIVE_COUNT)?);
+            let unsigned = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+            entries_added = Some(match unsigned {
+                Some(count) if is_replayed => count,
+                _ => u64::try_from(parse_integer(value)?).map_err(|_| NEGATIVE_COUNT)?,
+            });
         } else if args.is(at, "MAXDELETEDID") {
             max_deleted_id = parse(value)?;
-            if last_id < max_deleted_id {
+            if last_id < max_deleted_id && !is_replayed {
                 return Err(BELOW_GIVEN_DELETED);
             }
         } else {

@@ -65,7 +65,11 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// The maximum length of a value that a command may create, in bytes.
 pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
     let hot = cx.config().hot();
-    hot.max_argument_length().min(hot.max_value_length())
+    // Backups and files build long strings in pieces, and no limit of clients applies to them.
+    match cx.caller.sender.is_trusted() {
+        true => hot.max_value_length(),
+        false => hot.max_argument_length().min(hot.max_value_length()),
+    }
 }
 
 /// Returns a function that converts a `RangeError`. Its text names the setting that limits the length.

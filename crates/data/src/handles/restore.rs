@@ -57,7 +57,7 @@ fn unpack(
         None => decode(cx, payload, charge)?,
         Some(Err(_)) => return Err(CommandError::because(DumpError::VersionOrChecksum)),
         // The elements of a large collection are not in the payload.
-        Some(Ok((tag, bytes))) => types::is_valid(tag, &bytes).then_some((tag, bytes)),
+        Some(Ok((tag, bytes))) => types::admit(tag, bytes).ok().map(|bytes| (tag, bytes)),
     };
     unpacked.ok_or_else(|| CommandError::because(DumpError::Format))
 }
@@ -93,6 +93,6 @@ fn decode(
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.data().store.clock());
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
-        return Ok(types::pack(object));
+        return Ok(types::pack(object).ok());
     }
 }

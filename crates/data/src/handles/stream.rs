@@ -193,10 +193,12 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         if stream.last().is_some_and(|entry| last_id < entry.id) {
             return Err(BELOW_LAST);
         }
-        if last_id < stream.max_deleted_id {
+        // A payload can give a stream any counters, and a backup must be able to repeat them.
+        let is_replayed = self.cx.caller.sender.is_trusted();
+        if last_id < stream.max_deleted_id && !is_replayed {
             return Err(BELOW_DELETED);
         }
-        if entries_added.is_some_and(|added| added < stream.count() as u64) {
+        if entries_added.is_some_and(|added| added < stream.count() as u64) && !is_replayed {
             return Err(BELOW_LENGTH);
         }
         stream.set_last_id(last_id);

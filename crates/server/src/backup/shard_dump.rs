@@ -19,6 +19,7 @@ use aryavarth_cluster::{NoBackup, ShardBackup};
 use aryavarth_connections::session::dump::{Next, ShardDump};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, Mode};
+use aryavarth_values::validity::InvalidKey;
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -37,12 +38,17 @@ pub(crate) enum Stopped {
     #[error(transparent)]
     Shard(#[from] NoBackup),
     #[error(transparent)]
+    InvalidKey(InvalidKey),
+    #[error(transparent)]
     Read(io::Error),
 }
 
 impl From<io::Error> for Stopped {
     fn from(error: io::Error) -> Stopped {
-        if has_snapshot_ended(&error) { Stopped::SnapshotEnded } else { Stopped::Read(error) }
+        if has_snapshot_ended(&error) {
+            return Stopped::SnapshotEnded;
+        }
+        error.downcast().map_or_else(Stopped::Read, Stopped::InvalidKey)
     }
 }
 

@@ -1,8 +1,8 @@
 //! What the command line cannot do with backups: reach object storage, and run commands.
 //!
 //! ```text
-//!  --archive storage URL                                                   answers requests on its standard input
-//!  --archive restore URL|PATH HISTORY DIRECTORY end|TIME|POSITION PREFIX   prints one JSON object
+//!  --archive storage URL                                                          answers requests on its standard input
+//!  --archive restore URL|PATH HISTORY DIRECTORY end|TIME|POSITION PREFIX [skip]   prints one JSON object
 //! ```
 
 use std::ffi::{OsStr, OsString};
@@ -13,7 +13,7 @@ use aryavarth_backup::{Archive, Directory, Error, History, Plan, Result, Timesta
 use aryavarth_exit::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_os::panics::end_process_on_panic;
-use aryavarth_server::restore::restore;
+use aryavarth_server::restore::{OnRefusal, Restored, restore};
 use aryavarth_settings::is_url;
 use serde_json::{Value, json};
 
@@ -39,6 +39,10 @@ pub fn main() -> ExitCode {
 }
 
 fn run_restore(words: &[OsString]) -> Result<Value> {
+    let (words, on_refusal) = match words {
+        [others @ .., last] if words.len() == 7 && last == "skip" => (others, OnRefusal::Skip),
+        _ => (words, OnRefusal::Fail),
+    };
     let (source, history, directory, until, prefix) = match words {
         [task, source, history, directory, until, prefix] if task == "restore" => {
             (source, history.to_string_lossy(), directory, until.to_string_lossy(), prefix)
@@ -49,8 +53,10 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
     let History { id, archive, catalog } =
         open(source)?.select(Some(&*history).filter(|id| !id.is_empty()))?;
     let plan = Plan::new(&catalog, until)?;
-    let keys = restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes())?;
-    Ok(json!({ "keys": keys, "time": Timestamp(plan.end.time).to_string(), "history": id }))
+    let Restored { keys, skipped } =
+        restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes(), on_refusal)?;
+    let time = Timestamp(plan.end.time).to_string();
+    Ok(json!({ "keys": keys, "skipped": skipped, "time": time, "history": id }))
 }
 
 fn open(source: &OsStr) -> Result<Archive> {

@@ -11,6 +11,7 @@ use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_values::dump;
 use aryavarth_values::rdb::{self, Entry, Item, Unsupported};
+use aryavarth_values::validity::{Defect, named};
 
 use super::own_connection::{OwnConnection, connect_to_self};
 
@@ -173,6 +174,10 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
         Item::More(piece) => return append(*piece),
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
+        // Old releases of Redis have saved empty collections, which Redis skips as well.
+        Item::Entry(entry) if entry.value == rdb::Value::Invalid(Defect::Empty) => {
+            return Ok(Vec::new());
+        }
         Item::Entry(entry) => restore(*entry),
         Item::Index(index) => super::indexes::command(&index),
         Item::Unsupported(data @ Unsupported::SearchIndexes { .. }) => {
@@ -184,8 +189,12 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
 }
 
 fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
-    let (piece, mut commands) = (object_of(&key, value)?, Vec::new());
-    let added = dump::append(&key, &piece, 0, &mut |command| {
+    let (piece, offset) = match value {
+        rdb::Value::Substring { offset, bytes } => (rdb::Object::String(bytes), offset),
+        value => (object_of(&key, value)?, 0),
+    };
+    let mut commands = Vec::new();
+    let added = dump::append(&key, &piece, offset, &mut |command| {
         commands.push(command);
         Ok(())
     });
@@ -206,17 +215,18 @@ fn restore(Entry { key, value, expires_at }: Entry) -> Result<Command, String> {
 }
 
 fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
-    match value {
-        rdb::Value::Object(object) => Ok(object),
-        rdb::Value::Unsupported(name) => {
-            let key = key[..key.len().min(60)].escape_ascii();
-            Err(format!("the key \"{key}\" has the type {name}, which this server lacks"))
-        }
+    let problem = match value {
+        rdb::Value::Object(object) => return Ok(object),
+        rdb::Value::Unsupported(name) => format!("has the type {name}, which this server lacks"),
         rdb::Value::TooLong => {
-            Err("a value is too long, or needs more than a third of the memory".to_owned())
+            "has a value that is too long, or needs more than a third of the memory".to_owned()
         }
-        rdb::Value::Malformed => Err("a value is corrupt".to_owned()),
-    }
+        rdb::Value::Invalid(defect) => format!("has an invalid value: {defect}"),
+        rdb::Value::Malformed | rdb::Value::Substring { .. } => {
+            "has a corrupt or invalid value".to_owned()
+        }
+    };
+    Err(format!("the {} {problem}", named(key)))
 }
 
 /// The error in a reply, which may be that of a transaction.
@@ -290,6 +300,23 @@ mod tests {
         ];
         let lines = commands[1..].iter().map(|it| String::from_utf8(it.join(&b' ')).unwrap());
         assert!(lines.eq(added.chain(last)));
+    }
+
+    #[test]
+    fn a_string_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let string = [&b"start"[..], &[0; 5000], b"end", &[0; 5000]].concat();
+        let commands = commands_of(&Object::String(string.clone()));
+        let Ok(Object::String(mut loaded)) = rdb::decode(&commands[0][3], usize::MAX) else {
+            panic!()
+        };
+        let (last, pieces) = commands[1..].split_last().unwrap();
+        for piece in pieces {
+            assert_eq!(piece[0], b"SETRANGE");
+            loaded.resize(str::from_utf8(&piece[2]).unwrap().parse().unwrap(), 0);
+            loaded.extend(&piece[3]);
+        }
+        assert!(loaded == string);
+        assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
     }
 
     #[test]

@@ -24,6 +24,7 @@ use aryavarth_values::rdb::{Item, RdbError, RdbReader, is_rdb_file};
 use super::applier::{Applier, cause_of, commands_for, spools_in};
 use super::found::Found;
 use super::indexes::{Flushes, drop_indexes_but};
+use super::recent_keys::RecentKeys;
 use super::save::{check_running, dump_path};
 use super::{own_files, space};
 use crate::server::Server;
@@ -158,6 +159,7 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
         server,
         flushes: Flushes { has_search: false },
         applier,
+        keys: RecentKeys::default(),
         path: PathBuf::new(),
         before: 0,
         reported: clock::monotonic().as_secs(),
@@ -204,6 +206,7 @@ struct Loader<'s> {
     server: &'s Server,
     flushes: Flushes,
     applier: Applier<'static>,
+    keys: RecentKeys,
     /// That of the store.
     directory: PathBuf,
     /// The current file.
@@ -251,10 +254,18 @@ impl Loader<'_> {
             .map_err(failed)?
             .within(memory_for_input())
             .in_pieces(spools_in(self.directory.clone()));
+        let mut offset = reader.offset();
         loop {
-            let offset = reader.offset();
+            let before = reader.offset();
             let read = reader.read();
+            // An item that the reader had queued must not get the offset of the next key.
+            if reader.offset() > before {
+                offset = before;
+            }
             self.flushes.has_search |= matches!(read, Ok(Some(Item::Index(_))));
+            if let Ok(Some(item)) = &read {
+                self.keys.note(offset, item);
+            }
             match read {
                 Ok(None) => break,
                 Ok(Some(item)) => match commands_for(item) {
@@ -270,8 +281,12 @@ impl Loader<'_> {
             }
             self.send_if_full(offset)?;
         }
-        // The next file begins with database 0.
+        self.flush(0)?;
         let offset = reader.offset();
+        for removal in std::mem::take(&mut self.keys).into_removals() {
+            self.applier.add(&removal, offset);
+        }
+        // The next file begins with database 0.
         self.select_first(offset)?;
         Ok((reader.into_rest(), offset))
     }
@@ -348,7 +363,7 @@ impl Loader<'_> {
 
     fn flush(&mut self, in_flight: usize) -> Result<(), LoadError> {
         let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
-        for command in refused {
+        for command in self.keys.explain(refused, in_flight) {
             let is_lasting = command.is_lasting();
             let error = self.refused(command.offset, command.error);
             if is_lasting { self.skip(error)? } else { return Err(error) }

@@ -60,10 +60,38 @@ impl<'s> Loader<'s> {
     /// # Errors
     /// If one is malformed or of another kind.
     pub fn add(&mut self, packed: &[u8], offset: u64) -> CommandResult {
+        self.add_each(packed, |_, _| offset)
+    }
+
+    /// Adds encoded commands like [`add`](Loader::add), and returns the database and the first key
+    /// of each, or an empty key if it has none. The offset of a refused command is its index there.
+    ///
+    /// # Errors
+    /// If a command is malformed or not allowed.
+    pub fn add_listing_keys(
+        &mut self,
+        packed: &[u8],
+    ) -> Result<Vec<(Database, Vec<u8>)>, CommandError> {
+        let mut keys = Vec::new();
+        self.add_each(packed, |loader, words| {
+            let spec = loader.server.acl.commands.of_request(words);
+            let key = spec.and_then(|spec| spec.accessed_keys(&words).next());
+            keys.push((loader.database, key.map_or(Vec::new(), |key| words[key.index].to_vec())));
+            keys.len() as u64 - 1
+        })?;
+        Ok(keys)
+    }
+
+    fn add_each(
+        &mut self,
+        packed: &[u8],
+        mut offset_of: impl FnMut(&Self, Args<'_>) -> u64,
+    ) -> CommandResult {
         let (mut outcome, mut length) = (Ok(()), 0);
         Commands::each(packed, |words, packed| {
             length += packed.len();
             if outcome.is_ok() {
+                let offset = offset_of(self, words);
                 outcome = self.add_one(words, packed, offset);
             }
         });

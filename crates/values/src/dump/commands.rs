@@ -4,7 +4,7 @@ use std::io;
 
 use aryavarth_resp::{Command, cmd};
 
-use super::{Chunked, Key, Large, PIECE, Value, malformed};
+use super::{Chunked, Key, Large, PIECE, Value, malformed, with_key};
 use crate::hash::LATEST_DEADLINE;
 use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 
@@ -18,11 +18,12 @@ impl Key<'_> {
     /// # Errors
     /// Those of the reader and of `add`.
     pub fn commands(&self, add: &mut Add<'_>) -> io::Result<()> {
-        match &self.value {
+        let added = match &self.value {
             Value::Whole(object) => return add(self.restore(object, self.expires_at)),
-            Value::Large(large) => self.add_pieces(large, add)?,
-            Value::Chunked(chunked) => self.add_chunks(chunked, add)?,
-        }
+            Value::Large(large) => self.add_pieces(large, add),
+            Value::Chunked(chunked) => self.add_chunks(chunked, add),
+        };
+        added.map_err(|error| with_key(&self.name, error))?;
         // Not earlier: the next piece would create an expired key again.
         self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
     }

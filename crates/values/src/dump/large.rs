@@ -6,12 +6,13 @@ use std::ops::Range;
 
 use aryavarth::ValueTag;
 
-use super::{PIECE, Reader, Value, malformed, too_long};
+use super::{PIECE, Reader, Value, invalid, malformed, too_long};
 use crate::chunks;
 use crate::elements::{CollectionId, Compact, Element, MainParts, Part, root};
 use crate::rdb::{self, Object};
 use crate::stream::{Block, ElementKey, Sent, Stream, StreamId, piece_of};
 use crate::types::{self, Collection, Exchange, ValueType};
+use crate::validity;
 
 /// A value with elements.
 pub struct Large<'r> {
@@ -82,6 +83,10 @@ impl<'r> Large<'r> {
                 return Ok(None);
             }
             if let Some(object) = self.reader.alive(self.object(piece).ok_or_else(malformed)?) {
+                // The elements of the other types are valid by the way in which they are stored.
+                if let Object::Stream(stream) = &object {
+                    stream.entries.checked_last_id().map_err(invalid)?;
+                }
                 return Ok(Some(object));
             }
         };
@@ -96,8 +101,9 @@ impl<'r> Large<'r> {
         let (all, blocks) = (self.id.range(self.parts), self.blocks());
         let before = self.reader.elements(all.start..blocks.start);
         let elements = before.chain(self.reader.elements(blocks.end..all.end));
-        match self.object(elements.collect::<io::Result<_>>()?).and_then(|it| self.reader.alive(it))
-        {
+        let state = self.object(elements.collect::<io::Result<_>>()?).ok_or_else(malformed)?;
+        validity::check(&state).map_err(invalid)?;
+        match self.reader.alive(state) {
             Some(Object::Stream(state)) => Ok(Some(state)),
             _ => Err(malformed()),
         }

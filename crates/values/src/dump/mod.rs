@@ -8,6 +8,7 @@
 //!
 //! # Invariants
 //! - Deadlines of keys and fields are times of day. Fields that had expired are missing.
+//! - Each value that is returned is [valid](crate::validity), so that every format can read it back.
 //! - One reader gives the same keys and pieces each time.
 
 mod chunked;
@@ -36,6 +37,7 @@ use crate::module::ModuleValue;
 use crate::rdb::Object;
 use crate::stream::Stream;
 use crate::types::{self, ModuleType, ValueType, is_module, is_root};
+use crate::validity::{self, Defect, InvalidKey};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 
@@ -57,8 +59,8 @@ pub enum Value<'r> {
     Chunked(Chunked<'r>),
 }
 
-/// Errors of the store are the source of the [`io::Error`]s of a reader. A malformed value is
-/// [`ErrorKind::InvalidData`].
+/// Errors of the store are the source of the [`io::Error`]s of a reader. For an invalid value, the
+/// source is an [`InvalidKey`].
 pub struct Reader {
     snapshot: Snapshot,
     /// `None` if no server has used the store.
@@ -146,11 +148,16 @@ impl Reader {
         // An entry has a time of day, but the deadline within a hash is by the clock of the store.
         let stored = expires_at.map(|at| UnixMillis(at.0.saturating_add_signed(self.deviation)));
         let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
+        let value = self.value(tag, bytes).map_err(|error| with_key(&name, error))?;
+        Ok(value.map(|value| Key { name, expires_at, value }))
+    }
+
+    /// Reads the value of a record. The pieces of a large one are validated when they are read.
+    fn value(&self, tag: ValueTag, bytes: Vec<u8>) -> io::Result<Option<Value<'_>>> {
         if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
             let Some(text) = self.document(id, totals)? else { return Ok(None) };
             let document = ModuleValue::new(ModuleType::of::<Json>(), text, Vec::new());
-            let value = Value::Whole(Object::Module(document.ok_or_else(malformed)?));
-            return Ok(Some(Key { name, expires_at, value }));
+            return Ok(Some(Value::Whole(Object::Module(document.ok_or_else(malformed)?))));
         }
         let value = match tag {
             ValueTag::PLAIN => Some(Value::Whole(Object::String(bytes))),
@@ -158,7 +165,10 @@ impl Reader {
             tag if is_root(tag) => Large::of(self, tag, &bytes)?.into_value()?,
             tag => self.alive(types::unpack(tag, &bytes).ok_or_else(malformed)?).map(Value::Whole),
         };
-        Ok(value.map(|value| Key { name, expires_at, value }))
+        if let Some(Value::Whole(object)) = &value {
+            validity::check(object).map_err(invalid)?;
+        }
+        Ok(value)
     }
 
     /// The number of fields with a deadline in the value of this record.
@@ -271,8 +281,20 @@ fn too_long(value_type: ValueType, limit: usize) -> io::Error {
     io::Error::new(ErrorKind::FileTooLarge, text)
 }
 
+fn invalid(defect: Defect) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, defect)
+}
+
 fn malformed() -> io::Error {
-    let text = "a stored value is malformed, or has the format of another release: restore a \
-                backup, or export the key with the build that wrote it";
-    io::Error::new(ErrorKind::InvalidData, text)
+    invalid(Defect::Malformed)
+}
+
+/// Turns the error for a [`Defect`] into that for an [`InvalidKey`], and returns others unchanged.
+pub fn with_key(key: &[u8], error: io::Error) -> io::Error {
+    match error.downcast::<Defect>() {
+        Ok(defect) => {
+            io::Error::new(ErrorKind::InvalidData, InvalidKey { key: key.into(), defect })
+        }
+        Err(other) => other,
+    }
 }

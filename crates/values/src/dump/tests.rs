@@ -157,7 +157,7 @@ fn the_chunks_of_a_module_type_make_the_same_value() {
         let (reader, root) =
             (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
         let packed = reader.pack(root.tag, &root.value, usize::MAX).unwrap();
-        assert!(packed == types::pack(object.clone()).map(|(_, bytes)| bytes));
+        assert!(packed == types::pack(object.clone()).ok().map(|(_, bytes)| bytes));
         assert_eq!(
             reader.pack(root.tag, &root.value, 5000).unwrap_err().kind(),
             ErrorKind::FileTooLarge

@@ -17,6 +17,7 @@ use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, with_deadli
 use super::rdb::{self, Object};
 use super::table::{Span, Table};
 use super::types::{Collection, Exchange, Named, ValueType};
+use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// The latest deadline of a field in Redis, in milliseconds since 1970.
@@ -257,14 +258,17 @@ impl Exchange for Hash {
     fn from_object(object: Object) -> Option<Hash> {
         let Object::Hash(fields) = object else { return None };
         let mut hash = Hash::default();
-        // A name that repeats is an error.
-        let are_new = fields.iter().all(|rdb::Field { name, value, expires_at }| {
-            hash.set(name, value, expires_at.map(UnixMillis))
-        });
-        are_new.then_some(hash)
+        for rdb::Field { name, value, expires_at } in &fields {
+            // Valkey allows later deadlines than Redis, and the stored form reads 0 as none.
+            hash.set(name, value, expires_at.map(|at| UnixMillis(at.clamp(1, LATEST_DEADLINE))));
+        }
+        Some(hash)
     }
 
-    fn is_valid(&self) -> bool {
-        !self.fields.is_empty() && self.fields.has_unique_names()
+    fn admit(self) -> Result<Hash, Defect> {
+        let latest = self.fields().filter_map(|field| field.deadline).max();
+        validity::require(latest <= Some(UnixMillis(LATEST_DEADLINE)), Defect::Malformed)?;
+        validity::check_names(self.fields().map(|field| field.name))?;
+        Ok(self)
     }
 }

@@ -60,9 +60,10 @@ fn a_row_is_enough_to_store_and_to_dump_a_value() {
     assert_eq!(ValueType::of(tag, &packed).map(ValueType::name), Some("canvas---"));
     assert_eq!(types::encoding(tag, &packed), Some("raw"));
     assert_eq!(types::unpack(tag, &packed).as_ref(), Some(&object));
-    assert!(types::is_valid(tag, &packed));
-    assert!((0..packed.len()).all(|length| !types::is_valid(tag, &packed[..length])));
-    assert!(!types::is_valid(tag, b"\xff\x02\x03\0\0\x0012"), "the lengths differ");
+    let is_valid = |bytes: &[u8]| types::admit(tag, bytes.to_vec()).is_ok();
+    assert!(is_valid(&packed));
+    assert!((0..packed.len()).all(|length| !is_valid(&packed[..length])));
+    assert!(!is_valid(b"\xff\x02\x03\0\0\x0012"), "the lengths differ");
     assert_eq!(types::scatter(tag, &packed, &mut |_, _, _| ()).unwrap().scattered, Scattered::No);
     assert_eq!(rdb::decode(&rdb::encode(&object), usize::MAX), Ok(object));
 }

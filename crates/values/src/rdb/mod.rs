@@ -53,6 +53,8 @@ pub use write::{
 use read::Dialect;
 use string::Reader;
 
+use crate::validity;
+
 /// The newest version of Redis' format that `RESTORE` reads, that of Redis 8.8.
 const NEWEST_VERSION: u16 = 14;
 
@@ -124,11 +126,12 @@ fn value<'a>(
     // Only the module that has written a value knows whether it is malformed.
     let may_be_unknown =
         kind == read::kind::MODULE || (*number > read::kind::STREAM_5 && version >= NEWEST_VERSION);
-    read::object(kind, &mut reader).ok_or_else(|| match reader.lacks_memory() {
+    let object = read::object(kind, &mut reader).ok_or_else(|| match reader.lacks_memory() {
         true => DumpError::Memory,
         false if may_be_unknown || reader.is_too_long() => DumpError::Unsupported,
         false => DumpError::Format,
-    })
+    })?;
+    validity::check(&object).map_or(Err(DumpError::Format), |()| Ok(object))
 }
 
 /// Checks the version and the checksum. Returns the bytes before them, and the version.

@@ -1,7 +1,5 @@
 //! Reads a value of any type, as Redis 2.6 to 8 write it.
 
-use std::collections::HashSet;
-
 use super::object::{Field, Object};
 use super::stream::{self, Layout};
 use super::string::Reader;
@@ -77,9 +75,10 @@ impl Dialect {
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-/// Reads a value. `None` if it is malformed, or the type is unknown.
+/// Reads a value, which the caller must [validate](crate::validity). `None` if it is malformed, or
+/// the type is unknown.
 pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
-    let object = match number {
+    Some(match number {
         kind::STRING => Object::String(reader.string()?.into_owned()),
         kind::LIST => Object::List(strings(reader)?),
         kind::LIST_ZIPLIST => Object::List(packed(reader, ziplist::elements)?),
@@ -120,29 +119,7 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
         kind::MODULE => Object::Module(module::read(reader.length()?, reader)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
         other => Object::Stream(stream::read(reader, Layout::of(other)?)?),
-    };
-    is_valid(&object).then_some(object)
-}
-
-/// Whether the value is one that a client can create.
-fn is_valid(object: &Object) -> bool {
-    match object {
-        Object::String(_) | Object::Stream(_) | Object::Module(_) => true,
-        Object::List(items) => !items.is_empty(),
-        Object::Set(members) => !members.is_empty() && all_differ(members.iter()),
-        Object::SortedSet(members) => {
-            let are_numbers = members.iter().all(|(_, score)| !score.is_nan());
-            !members.is_empty() && are_numbers && all_differ(members.iter().map(|(name, _)| name))
-        }
-        Object::Hash(fields) => {
-            !fields.is_empty() && all_differ(fields.iter().map(|field| &field.name))
-        }
-    }
-}
-
-fn all_differ<'n>(mut names: impl Iterator<Item = &'n Vec<u8>>) -> bool {
-    let mut seen = HashSet::new();
-    names.all(|name| seen.insert(name))
+    })
 }
 
 /// A deadline in milliseconds, where 0 is none.

@@ -21,6 +21,7 @@ use super::packing::write_number;
 use super::rdb::Object;
 use super::table::{Span, Table};
 use super::types::{Collection, Exchange, Named, ValueType};
+use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members of an intset: `set-max-intset-entries` of Redis.
@@ -252,13 +253,18 @@ impl Exchange for Set {
     fn from_object(object: Object) -> Option<Set> {
         let Object::Set(members) = object else { return None };
         let mut set = Set::default();
-        // A member that repeats is an error.
-        let are_new = members.iter().all(|member| set.add(member));
-        are_new.then_some(set)
+        members.iter().for_each(|member| _ = set.add(member));
+        Some(set)
     }
 
-    fn is_valid(&self) -> bool {
-        let ascend = self.integers.is_sorted_by(|one, next| one < next);
-        !self.is_empty() && ascend && self.strings.has_unique_names()
+    fn admit(self) -> Result<Set, Defect> {
+        if self.encoding == Encoding::Intset {
+            let ascend = self.integers.is_sorted_by(|one, next| one < next);
+            validity::require(ascend, Defect::Malformed)?;
+            validity::check_length(self.integers.len())?;
+        } else {
+            validity::check_names(self.strings.iter().map(|(member, ())| member))?;
+        }
+        Ok(self)
     }
 }

@@ -15,7 +15,7 @@ mod packed;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::ops::Range;
 
 use aryavarth::UnixMillis;
@@ -25,6 +25,7 @@ pub use self::packed::Entries;
 use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, pack_score, score_suffix};
 use super::rdb::Object;
 use super::types::{Collection, Exchange, Named, ValueType};
+use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members of a listpack: `zset-max-listpack-entries` of Redis.
@@ -402,21 +403,17 @@ impl Exchange for SortedSet {
         let pairs: Vec<(&[u8], f64)> =
             entries.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
         let mut set = SortedSet::default();
-        // A member that repeats is an error, and so is a score that is not a number.
-        let changes = set.add(&pairs, Condition::default());
-        let is_valid =
-            changes.added == pairs.len() && pairs.iter().all(|(_, score)| !score.is_nan());
-        is_valid.then_some(set)
+        set.add(&pairs, Condition::default());
+        Some(set)
     }
 
-    fn is_valid(&self) -> bool {
-        let mut seen = HashSet::with_capacity(self.len());
+    fn admit(self) -> Result<SortedSet, Defect> {
+        validity::check_scores(self.iter().map(|(_, score)| score))?;
+        validity::check_names(self.iter().map(|(member, _)| member))?;
         let has_order = self.entries.is_sorted_by(|one, next| {
             let members = (one.member(&self.bytes), next.member(&self.bytes));
             one.score < next.score || (one.score == next.score && members.0 < members.1)
         });
-        !self.is_empty()
-            && has_order
-            && self.iter().all(|(member, score)| !score.is_nan() && seen.insert(member))
+        validity::require(has_order, Defect::Malformed).map(|()| self)
     }
 }

@@ -22,7 +22,7 @@ use crate::listpack::{self, Item, Items};
 /// An entry that would make a block this long, in bytes, begins a new block.
 const FULL: usize = 4096;
 /// Maximum number of entries of a block, including deleted ones.
-pub const MOST_ENTRIES: usize = 100;
+const MOST_ENTRIES: usize = 100;
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
@@ -64,6 +64,16 @@ pub struct BlockSummary {
     pub count: usize,
 }
 
+/// What [`Block::check`] has found out about the ids in a well-formed block.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BlockIds {
+    /// The id of the last entry that is not deleted.
+    pub last_live: Option<StreamId>,
+    /// Whether an entry follows a deleted one whose id is not lower. This happens after `XSETID`
+    /// has lowered the last id of the stream.
+    pub are_reused: bool,
+}
+
 impl BlockSummary {
     /// The summary with the next piece of the block.
     #[must_use]
@@ -97,24 +107,29 @@ impl<'a> Block<'a> {
         Block::of_element(first_id, items).filter(Block::begins_block)
     }
 
-    /// The id of the last entry. `None` if a count, a flag, an id or a length in the block is wrong.
-    pub fn check(&self) -> Option<StreamId> {
+    /// Checks the syntax of the block. Returns `None` if a count, a flag or a length is wrong, or if
+    /// an id is not above those of all earlier entries that are not deleted.
+    pub fn check(&self) -> Option<BlockIds> {
         if !listpack::is_valid(&self.items) {
             return None;
         }
         let number = |items: &mut Items<'_>| usize::try_from(items.integer()?).ok();
         let mut items = Items::of(&self.items);
-        let (live, deleted) = (number(&mut items)?, number(&mut items)?);
+        // Redis reads the other numbers also as texts, but not this one.
+        let Item::Integer(live) = items.next()? else { return None };
+        let live = usize::try_from(live).ok()?;
+        let deleted = number(&mut items)?;
         let names = number(&mut items)?;
         items.pass(names)?;
         if items.integer()? != 0 {
             return None;
         }
         let (mut found, mut last) = ([0; 2], None);
+        let mut ids = BlockIds::default();
         while let Some(flags) = items.next() {
             let flags = flags.integer()?;
             let id = self.origin.id.plus(items.integer()?, items.integer()?);
-            if id < self.first_id || last.is_some_and(|last| id <= last) {
+            if id < self.first_id || Some(id) <= ids.last_live {
                 return None;
             }
             let length = match flags & SAME_NAMES {
@@ -132,9 +147,26 @@ impl<'a> Block<'a> {
                 return None;
             }
             found[usize::from(flags & DELETED != 0)] += 1;
+            if flags & DELETED == 0 {
+                ids.last_live = Some(id);
+            }
+            ids.are_reused |= Some(id) <= last;
             last = Some(id);
         }
-        if found == [live, deleted] { last } else { None }
+        (found == [live, deleted] && last.is_some()).then_some(ids)
+    }
+
+    /// Removes the [padding](listpack::without_padding) that Redis 8.8 would refuse. The block must
+    /// be well-formed.
+    pub(super) fn remove_padding(&mut self) {
+        if let Some(items) = listpack::without_padding(&self.items) {
+            self.items = Cow::Owned(items);
+        }
+    }
+
+    /// Returns whether it has more entries, including deleted ones, than commands put into a block.
+    pub(super) fn is_oversized(&self) -> bool {
+        self.entries().nth(MOST_ENTRIES).is_some()
     }
 
     /// Its listpack.

@@ -1,9 +1,10 @@
 //! Streams as plain data, for `DUMP`, `RESTORE` and exports.
 
-use super::{Group, Groups, Pending, Producers, Retention, Stream, StreamEntries, StreamId, group};
+use super::{Block, Group, Groups, Pending, Producers, Stream, StreamEntries, StreamId, group};
 use crate::listpack;
 use crate::rdb::{self, EntryId, Object};
 use crate::types::Exchange;
+use crate::validity::{self, Defect};
 
 impl Exchange for Stream<'static> {
     fn encoding(&self) -> &'static str {
@@ -24,45 +25,32 @@ impl Exchange for Stream<'static> {
 
     fn from_object(object: Object) -> Option<Self> {
         let Object::Stream(object) = object else { return None };
-        let StreamEntries { mut stream, has_errors } = object.entries;
-        if has_errors || inner(object.last_id) < stream.last_id {
-            return None;
-        }
+        let mut stream = object.entries.stream;
         stream.last_id = inner(object.last_id);
         stream.max_deleted_id = inner(object.max_deleted_id);
         stream.entries_added = object.entries_added;
-        if let Some(producers) = &object.producers {
-            Retention::new(producers.retention.seconds, producers.retention.max_size)?;
-        }
         stream.producers = object.producers;
-        let mut groups = Groups::new();
-        for group in object.groups {
-            let (name, group) = inner_group(group)?;
-            if groups.insert(name, group).is_some() {
-                return None;
-            }
-        }
+        let groups: Groups = object.groups.into_iter().map(inner_group).collect::<Option<_>>()?;
         stream.set_groups(&groups);
         Some(stream)
     }
 
-    /// Checks the blocks and the groups, which `decode` does not parse.
-    fn is_valid(&self) -> bool {
-        let mut last = StreamId::MIN;
-        for block in &self.blocks {
-            match block.check() {
-                Some(end) if block.first_id > last && block.count() > 0 => last = end,
-                _ => return false,
-            }
-        }
+    /// Converts the stream to an object and back, which copies no entries. The result is what any
+    /// other format would have stored, for example without negative times.
+    fn admit(self) -> Result<Self, Defect> {
         let groups = self.packed_groups();
         // A name or an id that repeats would be missing.
         let are_same = |decoded: Groups| group::encode(&decoded) == *groups;
-        last <= self.last_id
+        let has_usual_size = |block: &Block<'_>| block.count() > 0 && !block.is_oversized();
+        let is_well_formed = self.blocks.iter().all(has_usual_size)
             && listpack::is_valid(&groups)
             && group::decode(&groups).is_some_and(|decoded| {
                 decoded.values().all(Group::has_sorted_consumers) && are_same(decoded)
-            })
+            });
+        validity::require(is_well_formed, Defect::Malformed)?;
+        let object = self.into_object();
+        validity::check(&object)?;
+        Stream::from_object(object).ok_or(Defect::Malformed)
     }
 }
 

@@ -37,7 +37,7 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-pub use self::block::{Block, BlockSize, BlockSummary, Entry};
+pub use self::block::{Block, BlockIds, BlockSize, BlockSummary, Entry};
 pub use self::deletion::{DeletionPolicy, EntryTrimming};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, LoadedElement,
@@ -210,21 +210,21 @@ impl<'a> Stream<'a> {
     /// The entries from one id to another, both included.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let first = self.place_at(from).unwrap_or(0);
-        let entries = self.blocks.range(first..).flat_map(Block::entries);
+        let entries = self.blocks.range(first..).flat_map(Block::live_entries);
         let entries = entries.skip_while(move |entry| entry.id < from);
-        entries.take_while(move |entry| entry.id <= to).filter(|entry| !entry.is_deleted())
+        entries.take_while(move |entry| entry.id <= to)
     }
 
     /// As [`range`](Stream::range), beginning with the highest id.
     pub fn range_back(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let end = self.blocks.partition_point(|block| block.first_id <= to);
         let entries = self.blocks.range(..end).rev().flat_map(|block| {
-            let mut entries: Vec<_> = block.entries().collect();
+            let mut entries: Vec<_> = block.live_entries().collect();
             entries.reverse();
             entries
         });
         let entries = entries.skip_while(move |entry| entry.id > to);
-        entries.take_while(move |entry| entry.id >= from).filter(|entry| !entry.is_deleted())
+        entries.take_while(move |entry| entry.id >= from)
     }
 
     /// The entry with this id.

@@ -4,25 +4,58 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::block::MOST_ENTRIES;
 use super::exchange::{inner, outer};
 use super::{Block, Entry, Stream, StreamId};
 use crate::rdb::{EntryId, StreamEntry};
+use crate::validity::{Defect, require};
 
 /// Entries in the order of their ids.
 #[derive(Clone, Default)]
 pub struct StreamEntries {
-    /// Without groups.
+    /// Has no groups, and its last id is that of the last entry that is not deleted.
     pub(super) stream: Stream<'static>,
-    /// Whether an entry without fields was added, or one with an id that is not higher than the others.
-    pub(super) has_errors: bool,
+    /// The first defect of an entry. It is noted when the entry is added, so that the blocks are
+    /// parsed only once however often the stream is validated.
+    defect: Option<Defect>,
 }
 
 impl StreamEntries {
+    /// Takes the blocks of a stored stream. Invalid blocks are kept, so that they can be shown.
     pub(super) fn of(blocks: VecDeque<Block<'static>>) -> StreamEntries {
-        let last_id = blocks.back().map_or(StreamId::MIN, Block::last_id);
-        let stream = Stream { blocks, last_id, ..Stream::default() };
-        StreamEntries { stream, has_errors: false }
+        let mut entries = StreamEntries::default();
+        for mut block in blocks {
+            match entries.check_next(&block) {
+                Ok(last_id) => {
+                    entries.stream.last_id = last_id;
+                    block.remove_padding();
+                }
+                Err(defect) => entries.defect = entries.defect.or(Some(defect)),
+            }
+            entries.stream.blocks.push_back(block);
+        }
+        entries
+    }
+
+    /// Checks a block that is to follow the others, and returns the last id with this block.
+    fn check_next(&self, block: &Block<'_>) -> Result<StreamId, Defect> {
+        let ids = block.check().ok_or(Defect::Malformed)?;
+        let Some(last_id) = ids.last_live else { return Ok(self.stream.last_id) };
+        let fewest_fields = block.live_entries().map(|entry| entry.count).min();
+        self.check_entry(block.first_id, fewest_fields.unwrap_or(0)).map(|()| last_id)
+    }
+
+    /// Checks an entry that is to follow the others.
+    fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), Defect> {
+        require(id > self.stream.last_id, Defect::UnorderedIds)?;
+        require(fields > 0, Defect::EntryWithoutFields)
+    }
+
+    /// Returns the id of the last entry, or `0-0` if there is none.
+    ///
+    /// # Errors
+    /// The first defect of an entry.
+    pub(crate) fn checked_last_id(&self) -> Result<EntryId, Defect> {
+        self.defect.map_or(Ok(outer(self.stream.last_id)), Err)
     }
 
     pub fn len(&self) -> usize {
@@ -55,13 +88,11 @@ impl StreamEntries {
         items: Vec<u8>,
         mut charge: impl FnMut(usize) -> Option<()>,
     ) -> Option<()> {
-        let block = Block::of(inner(id), items)?;
-        let last = block.check()?;
-        if block.first_id <= self.stream.last_id || block.entries().any(|entry| entry.count == 0) {
-            return None;
-        }
-        if block.entries().take(MOST_ENTRIES + 1).count() <= MOST_ENTRIES {
-            self.stream.last_id = last;
+        let mut block = Block::of(inner(id), items)?;
+        let last_id = self.check_next(&block).ok()?;
+        if !block.is_oversized() {
+            self.stream.last_id = last_id;
+            block.remove_padding();
             if block.count() > 0 {
                 self.stream.blocks.push_back(block);
             }
@@ -74,15 +105,14 @@ impl StreamEntries {
             charge(texts.iter().map(|text| text.len()).sum())?;
             self.add(entry.id, &texts);
         }
-        (!self.has_errors).then_some(())
+        Some(())
     }
 
     /// `fields` are names and values in turn.
     fn add(&mut self, id: StreamId, fields: &[&[u8]]) {
-        if id <= self.stream.last_id || fields.is_empty() {
-            self.has_errors = true;
-        } else {
-            self.stream.append(id, fields);
+        match self.check_entry(id, fields.len()) {
+            Ok(()) => self.stream.append(id, fields),
+            Err(defect) => self.defect = self.defect.or(Some(defect)),
         }
     }
 }
@@ -110,7 +140,7 @@ impl FromIterator<StreamEntry> for StreamEntries {
 
 impl PartialEq for StreamEntries {
     fn eq(&self, other: &StreamEntries) -> bool {
-        self.has_errors == other.has_errors && self.iter().eq(other.iter())
+        self.defect == other.defect && self.iter().eq(other.iter())
     }
 }
 

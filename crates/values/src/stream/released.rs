@@ -48,8 +48,13 @@ impl Group {
     pub(super) fn export_released(&mut self) {
         let Ok(holder) = self.find(HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
-        let released: Vec<_> =
-            released.map(|(id, pending)| (*id, Pending { consumer: 0, ..*pending })).collect();
+        // A client that reads under the name of the holder gives its entries real times.
+        let exported = |pending: &Pending| Pending {
+            consumer: 0,
+            delivered_at: pending.delivered_at.min(RELEASES - 1),
+            ..*pending
+        };
+        let released: Vec<_> = released.map(|(id, pending)| (*id, exported(pending))).collect();
         self.remove(holder);
         if !released.is_empty() && self.find(b"").is_err() {
             self.insert(0, b"", 0);

@@ -5,6 +5,7 @@ use super::{Collection, Division, Exchange, expiring_hash};
 use crate::elements::{CompactEncoding, Element, MainParts, Put};
 use crate::module::{DataType, Loader};
 use crate::rdb::{self, ModuleField, ModuleReader, Object};
+use crate::validity::{Defect, require};
 
 /// What tools know of a type.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +63,7 @@ pub(super) enum Functions {
 /// The functions of [`Exchange`], on packed bytes.
 pub(super) struct CollectionFunctions {
     pub encoding: fn(&[u8]) -> Option<&'static str>,
-    pub is_valid: fn(&[u8]) -> bool,
+    pub admit: fn(Vec<u8>) -> Result<Vec<u8>, Defect>,
     pub scatter: fn(&[u8], &mut Put<'_>) -> Option<Division>,
     pub unpack: fn(&[u8]) -> Option<Object>,
     pub pack: fn(Object) -> Option<Vec<u8>>,
@@ -72,11 +73,15 @@ pub(super) struct CollectionFunctions {
 
 type Gather = fn(&mut dyn Iterator<Item = Element>, Option<CompactEncoding>) -> Option<Vec<u8>>;
 
+type Normalize = fn(&[u8]) -> Option<(Vec<u8>, usize)>;
+
 /// The functions of [`DataType`], on an encoded state.
 pub(crate) struct ModuleFunctions {
     /// The name and the version in RDB files.
     pub rdb_id: u64,
     pub body_length: fn(&[u8]) -> Option<usize>,
+    /// Returns a state as the type itself would encode it, and the length of its body.
+    pub normalize: Normalize,
     pub read_rdb: fn(&mut ModuleReader<'_, '_>) -> Option<Vec<u8>>,
     pub write_rdb: fn(&[u8]) -> Option<Vec<ModuleField>>,
     pub loader: Option<Loader>,
@@ -91,9 +96,12 @@ impl Row {
         assert!(C::TYPE.number() == info.number);
         let functions = Functions::Collection(CollectionFunctions {
             encoding: |bytes| C::decode(bytes).map(|value| value.encoding()),
-            is_valid: |bytes| {
-                C::decode(bytes)
-                    .is_some_and(|value| value.is_valid() && is_canonical(&value, bytes))
+            admit: |mut bytes| {
+                let value = C::decode(&bytes).ok_or(Defect::Malformed)?;
+                require(is_canonical(&value, &bytes), Defect::Malformed)?;
+                bytes.clear();
+                value.admit()?.encode(&mut bytes);
+                Ok(bytes)
             },
             scatter: |bytes, put| Some(Division::of(&C::decode(bytes)?, put)),
             unpack: |bytes| C::decode(bytes).map(C::into_object),
@@ -117,6 +125,7 @@ impl Row {
         let functions = Functions::Module(ModuleFunctions {
             rdb_id: rdb::module::id(T::INFO.name, T::RDB_VERSION),
             body_length: |state| T::decode(state).map(|value| value.body_length()),
+            normalize: |state| T::decode(state).map(|value| (value.encode(), value.body_length())),
             read_rdb: |reader| T::read_rdb(reader).map(|value| value.encode()),
             write_rdb: |state| T::decode_stored(state).map(|value| value.write_rdb()),
             loader: T::LOADER,

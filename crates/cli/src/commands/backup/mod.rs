@@ -90,7 +90,7 @@ fn copy_store(store: &StoreCommands, backup: &OneOff) -> Result<Size> {
     let time = now().0;
     let (mut pieces, mut bytes) = (backup.shard(1, time), 0);
     let mut progress = Progress::new("backing up", Unit::Bytes);
-    let keys = store.visit(&mut |database, command| {
+    let keys = store.visit(None, &mut |database, command| {
         bytes += command.len() as u64;
         progress.update(bytes, None);
         Ok(pieces.add(database, command)?)

@@ -19,6 +19,7 @@ use super::send::{OldData, Replacement};
 use super::show_files;
 use super::store::StoreCommands;
 use crate::arguments::Restore;
+use crate::commands::unreadable::{ADVICE, UnreadableKeys};
 use crate::commands::{Context, Location, serve};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -29,7 +30,8 @@ use crate::progress::{Progress, Unit};
 use crate::remote::Endpoint;
 
 /// The exit codes of the server's program when it has failed.
-const FAILURES: [Exit; 4] = [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::ChangesLost];
+const FAILURES: [Exit; 5] =
+    [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::Input, Exit::ChangesLost];
 
 pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
     let place = Place::of(&arguments.backup);
@@ -45,19 +47,23 @@ pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> R
         return Err(Failure::new(Exit::Usage, text));
     }
     let old = if arguments.replace { OldData::Replace } else { OldData::Refuse };
+    let unreadable = &mut UnreadableKeys::new(arguments.skip_unreadable, output.style());
     let restored = match (context.location(), files) {
         (Location::Directory(_), _) if arguments.replace => {
             let text = "--replace needs --addr: a restore never replaces the files of a store";
             Err(Failure::new(Exit::Usage, text))
         }
         (Location::Directory(to), Some(from)) => copy_files(from, to, context, output),
-        (Location::Directory(to), None) => to_directory(&place, arguments, to, output),
-        (Location::Server(endpoint), Some(from)) => {
-            show_sent(send_store(from, context, endpoint, old)?, None, output)
-        }
+        (Location::Directory(to), None) => to_directory(&place, arguments, to, unreadable, output),
+        (Location::Server(endpoint), Some(from)) => show_sent(
+            send_store(from, context, endpoint, old, unreadable)?,
+            None,
+            unreadable,
+            output,
+        ),
         (Location::Server(endpoint), None) => {
-            let (bytes, time) = send_backup(&place, arguments, context, endpoint, old)?;
-            show_sent(bytes, Some(time), output)
+            let (bytes, time) = send_backup(&place, arguments, context, endpoint, old, unreadable)?;
+            show_sent(bytes, Some(time), unreadable, output)
         }
     };
     let advice = "`aryavarth backups URL` lists the times that --until can restore";
@@ -76,13 +82,21 @@ fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) ->
 }
 
 /// The store appears in its directory only when it is complete.
-fn to_directory(place: &Place, arguments: &Restore, to: &Path, output: &mut Output) -> Result<()> {
+fn to_directory(
+    place: &Place,
+    arguments: &Restore,
+    to: &Path,
+    unreadable: &mut UnreadableKeys,
+    output: &mut Output,
+) -> Result<()> {
     let is_new = take_empty_directory(to)?;
     let scratch = Scratch::create(to, "restore", is_new)?;
-    let (keys, time, history) = create_store(place, arguments, &scratch.join("store"))?;
+    let (keys, time, history) = create_store(place, arguments, &scratch.join("store"), unreadable)?;
     scratch.release(&Path::new("store").join(SEGMENTS))?;
-    let text = format!("restored {} as of {time}", counted(keys, "key"));
-    output.result(&json!({ "keys": keys, "time": time, "history": history }), &text)
+    let mut text = format!("restored {} as of {time}", counted(keys, "key"));
+    let mut json = json!({ "keys": keys, "time": time, "history": history });
+    unreadable.add_to_result(&mut json, &mut text);
+    output.result(&json, &text)
 }
 
 /// Returns the number of bytes sent, and the time of the backup.
@@ -92,6 +106,7 @@ fn send_backup(
     context: &Context,
     endpoint: &Endpoint,
     old: OldData,
+    unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String)> {
     // Before the long part, and before any client must wait.
     old.check(endpoint)?;
@@ -99,52 +114,76 @@ fn send_backup(
     let until = arguments.until.as_deref().map_or(Ok(Until::End), Until::parse)?;
     let plan = Plan::new(&catalog, until)?;
     if catalog.is_one_off() && arguments.prefix.is_none() {
-        let mut replacement = Replacement::begin(endpoint, old)?;
+        let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
         plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
-        return Ok((replacement.commit()?, Timestamp(plan.end.time).to_string()));
+        return Ok((replacement.commit(unreadable)?, Timestamp(plan.end.time).to_string()));
     }
     // A log has commands that no single shard can run, such as `SWAPDB`.
     let scratch = Scratch::create(&std::env::temp_dir(), "restore", false)?;
     let store = scratch.join("store");
-    let (_, time, _) = create_store(place, arguments, &store)?;
-    Ok((send_store(&store, context, endpoint, old)?, time))
+    let (_, time, _) = create_store(place, arguments, &store, unreadable)?;
+    Ok((send_store(&store, context, endpoint, old, unreadable)?, time))
 }
 
 /// Returns the number of bytes sent.
-fn send_store(from: &Path, context: &Context, endpoint: &Endpoint, old: OldData) -> Result<u64> {
+fn send_store(
+    from: &Path,
+    context: &Context,
+    endpoint: &Endpoint,
+    old: OldData,
+    unreadable: &mut UnreadableKeys,
+) -> Result<u64> {
     let store = KvStore::open_with(from, context.reading().access(StoreAccess::ReadOnly))?;
     let advice = "`export` and `import` copy what a server can hold";
     let send = || {
         let store = StoreCommands::of(store)?;
-        let mut replacement = Replacement::begin(endpoint, old)?;
-        store.visit(&mut |database, command| replacement.add(database, &command))?;
-        replacement.commit()
+        let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
+        store.visit(Some(&mut *unreadable), &mut |database, command| {
+            replacement.add(database, &command)
+        })?;
+        replacement.commit(unreadable)
     };
-    send().map_err(|failure| failure.hinted(Exit::Input, advice))
+    send().map_err(|failure| failure.hinted_if_bare(Exit::Input, advice))
 }
 
-fn show_sent(bytes: u64, time: Option<String>, output: &mut Output) -> Result<()> {
+fn show_sent(
+    bytes: u64,
+    time: Option<String>,
+    unreadable: &UnreadableKeys,
+    output: &mut Output,
+) -> Result<()> {
     let moment = time.as_ref().map(|time| format!(" as of {time}")).unwrap_or_default();
-    let text = format!("restored {}{moment}", HumanBytes(bytes));
-    output.result(&json!({ "bytes": bytes, "time": time }), &text)
+    let mut text = format!("restored {}{moment}", HumanBytes(bytes));
+    let mut json = json!({ "bytes": bytes, "time": time });
+    unreadable.add_to_result(&mut json, &mut text);
+    output.result(&json, &text)
 }
 
 /// Runs the server's program. Returns the number of keys, the time and the history.
-fn create_store(place: &Place, arguments: &Restore, store: &Path) -> Result<(u64, String, String)> {
+fn create_store(
+    place: &Place,
+    arguments: &Restore,
+    store: &Path,
+    unreadable: &mut UnreadableKeys,
+) -> Result<(u64, String, String)> {
     let mut program = Command::new(serve::program());
     program.args(["--archive", "restore"]).arg(place.argument());
     program.arg(arguments.history.as_deref().unwrap_or_default()).arg(store);
     program.arg(arguments.until.as_deref().unwrap_or("end"));
     program.arg(arguments.prefix.as_deref().unwrap_or_default());
+    program.args(unreadable.may_skip().then_some("skip"));
     let ended = program.stderr(Stdio::inherit()).output().map_err(|it| serve::cannot_start(&it))?;
     let answer: Value = serde_json::from_slice(&ended.stdout).unwrap_or_default();
     let text = |name: &str| answer[name].as_str().map(str::to_owned);
     if let (Some(keys), Some(time), Some(history)) =
         (answer["keys"].as_u64(), text("time"), text("history"))
     {
+        let skipped = answer["skipped"].as_array().into_iter().flatten();
+        skipped.filter_map(Value::as_str).try_for_each(|message| unreadable.skip(message))?;
         return Ok((keys, time, history));
     }
     let exit = FAILURES.into_iter().find(|exit| ended.status.code() == Some(exit.code().into()));
     let killed = "aryavarth-server ended without a result: it was killed, or has another version";
-    Err(Failure::new(exit.unwrap_or(Exit::Io), text("error").unwrap_or(killed.to_owned())))
+    Err(Failure::new(exit.unwrap_or(Exit::Io), text("error").unwrap_or(killed.to_owned()))
+        .hinted(Exit::Input, ADVICE))
 }

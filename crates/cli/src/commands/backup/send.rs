@@ -1,13 +1,16 @@
 //! Replaces all data of a running server or cluster in one step, with `REPLACEDATA`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth_resp::{Value, cmd};
 
+use crate::commands::unreadable::{ADVICE, UnreadableKeys};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Endpoint, Link, databases, search_indexes};
+use crate::remote::{Effect, Endpoint, Link, databases, search_indexes, unexpected};
+use crate::spelling::named;
 
 /// Maximum bytes in a request. The limits of a server cannot be set below 1 MiB.
 const BATCH: usize = 1000 << 10;
@@ -49,17 +52,33 @@ pub struct Replacement {
     database: Option<u16>,
     progress: Progress,
     sent: u64,
+    /// Whether the restore continues after the server has refused a key.
+    may_skip: bool,
+    /// The first error for each refused key, by database and name.
+    refused: BTreeMap<(u16, Vec<u8>), String>,
 }
 
 impl Replacement {
-    pub fn begin(endpoint: &Endpoint, old: OldData) -> Result<Replacement> {
+    pub fn begin(
+        endpoint: &Endpoint,
+        old: OldData,
+        unreadable: &UnreadableKeys,
+    ) -> Result<Replacement> {
         let mut link = endpoint.connect()?;
         link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
         link.ask(&cmd("REPLACEDATA").arg("BEGIN"), Effect::Reads)?;
         // No client can write any more.
         old.check(endpoint)?;
         let progress = Progress::new("restoring", Unit::Bytes);
-        Ok(Replacement { link, batch: Vec::new(), database: None, progress, sent: 0 })
+        Ok(Replacement {
+            link,
+            batch: Vec::new(),
+            database: None,
+            progress,
+            sent: 0,
+            may_skip: unreadable.may_skip(),
+            refused: BTreeMap::new(),
+        })
     }
 
     /// Adds a packed command.
@@ -76,7 +95,13 @@ impl Replacement {
 
     /// Returns the number of bytes sent. Fails with [`Exit::OutcomeUnknown`] if the server has
     /// either the old data or the new data.
-    pub fn commit(mut self) -> Result<u64> {
+    pub fn commit(mut self, unreadable: &mut UnreadableKeys) -> Result<u64> {
+        self.flush()?;
+        // The other commands of a refused key may have created a part of its value.
+        for ((database, key), message) in std::mem::take(&mut self.refused) {
+            unreadable.skip(&message)?;
+            self.add(database, &cmd("DEL").arg(key).packed())?;
+        }
         self.flush()?;
         let committed = self.link.ask(&cmd("REPLACEDATA").arg("COMMIT"), Effect::Writes);
         let advice = "the server has all old data or all new data: run this again with --replace";
@@ -86,13 +111,37 @@ impl Replacement {
     fn flush(&mut self) -> Result<()> {
         if self.database.take().is_some() {
             let mut parts = self.batch.chunks(BATCH).peekable();
+            let mut reply = Value::Null;
             while let Some(part) = parts.next() {
-                let step = if parts.peek().is_some() { "PART" } else { "ADD" };
-                self.link.ask(&cmd("REPLACEDATA").arg(step).arg(part), Effect::Reads)?;
+                let step = if parts.peek().is_some() { "PART" } else { "TRY" };
+                reply = self.link.ask(&cmd("REPLACEDATA").arg(step).arg(part), Effect::Reads)?;
             }
+            self.note_refused(reply)?;
             self.sent += self.batch.len() as u64;
             self.progress.update(self.sent, None);
             self.batch.clear();
+        }
+        Ok(())
+    }
+
+    /// Reads the reply to `REPLACEDATA TRY`. Fails at a refused key, unless it may be skipped.
+    fn note_refused(&mut self, reply: Value) -> Result<()> {
+        let malformed = |value: &Value| unexpected("REPLACEDATA", value, self.link.name());
+        let Value::Array(all) = &reply else { return Err(malformed(&reply)) };
+        for refusal in all {
+            let Value::Array(parts) = refusal else { return Err(malformed(refusal)) };
+            let [Value::Integer(database), Value::Bulk(key), Value::Bulk(error)] = &parts[..]
+            else {
+                return Err(malformed(refusal));
+            };
+            let database = u16::try_from(*database).map_err(|_| malformed(refusal))?;
+            let error = String::from_utf8_lossy(error);
+            let message =
+                format!("{} of database {database} cannot be restored: {error}", named(key));
+            if !self.may_skip {
+                return Err(Failure::new(Exit::Input, message).hinted(Exit::Input, ADVICE));
+            }
+            self.refused.entry((database, key.clone())).or_insert(message);
         }
         Ok(())
     }

@@ -3,12 +3,15 @@
 use std::io;
 
 use aryavarth::{Keyspace, KvStore};
+use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_values::dump::Reader;
 use aryavarth_values::types::ValueType;
+use aryavarth_values::validity::InvalidKey;
 
 use crate::commands::export::losses::Losses;
 use crate::commands::export::source::databases;
+use crate::commands::unreadable::UnreadableKeys;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::counted;
@@ -63,7 +66,12 @@ impl StoreCommands {
     }
 
     /// Calls `add` with each database and packed command. Returns the number of keys.
-    pub fn visit(&self, add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>) -> Result<u64> {
+    /// Without `unreadable`, no option can skip a key with an invalid value.
+    pub fn visit(
+        &self,
+        mut unreadable: Option<&mut UnreadableKeys>,
+        add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>,
+    ) -> Result<u64> {
         for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
             add(0, entry.command().packed())?;
         }
@@ -75,15 +83,29 @@ impl StoreCommands {
                     let text = format!("{} has a type that no server knows", named(&entry.key));
                     return Err(Failure::new(Exit::Input, text));
                 }
-                let Some(key) = reader.key(entry).map_err(dump_failure)? else { continue };
+                let name = entry.key.clone();
                 let mut added = Ok(());
-                let read = key.commands(&mut |command| {
-                    added = add(*database as u16, command.packed());
-                    if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
+                let read = reader.key(entry).and_then(|key| {
+                    let Some(key) = key else { return Ok(0) };
+                    key.commands(&mut |command| {
+                        added = add(*database as u16, command.packed());
+                        if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
+                    })?;
+                    Ok(1)
                 });
                 added?;
-                read.map_err(|error| dump_failure(error).prefixed(&named(&key.name)))?;
-                keys += 1;
+                match (read.map_err(io::Error::downcast::<InvalidKey>), &mut unreadable) {
+                    (Ok(count), _) => keys += count,
+                    (Err(Ok(invalid)), Some(unreadable)) => {
+                        unreadable.skip(&invalid.to_string())?;
+                        // The earlier pieces of a large value have been added already.
+                        add(*database as u16, cmd("DEL").arg(name).packed())?;
+                    }
+                    (Err(Ok(invalid)), None) => {
+                        return Err(Failure::new(Exit::Input, invalid.to_string()));
+                    }
+                    (Err(Err(error)), _) => return Err(dump_failure(error).prefixed(&named(&name))),
+                }
             }
         }
         Ok(keys)

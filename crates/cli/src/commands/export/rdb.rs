@@ -128,9 +128,17 @@ fn write_directory(
                 }
                 Ok(entry) => {
                     let name = named(&entry.key);
-                    let key = reader.key(entry).map_err(|it| failure(it).prefixed(&name))?;
-                    written +=
-                        key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)).map_err(failure)?;
+                    let key = reader.key(entry);
+                    match key.and_then(|key| key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)))
+                    {
+                        Ok(count) => written += count,
+                        Err(error) => corruption.unreadable.skip_invalid(error, |other| {
+                            other.downcast().map_or_else(
+                                |it| dump_failure(it).prefixed(&name),
+                                |Unwritten(failure)| failure,
+                            )
+                        })?,
+                    }
                 }
                 Err(error) => corruption.leave_out_one(error)?,
             }

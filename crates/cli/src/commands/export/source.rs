@@ -1,18 +1,21 @@
 //! The databases and functions of a directory or a server.
 
-use aryavarth::{Error, Keyspace, KvStore};
+use aryavarth::{Error, Keyspace, KvStore, ValueTag};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
 use aryavarth_values::catalog::Entry;
+use aryavarth_values::types::{self, ValueType};
+use aryavarth_values::validity::{self, Defect, InvalidKey};
 
 use super::losses::Losses;
 use super::{Corruption, OnCorruption};
+use crate::commands::unreadable::UnreadableKeys;
 use crate::commands::{Context, Location};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
-use crate::remote::RemoteStore;
-use crate::spelling::from_base64;
+use crate::remote::{Item, RemoteStore};
+use crate::spelling::{from_base64, named};
 use crate::store::{
     Detail, Directory, Flow, Query, Record, Span, catalog_entries, is_of_cluster, saved_topology,
 };
@@ -116,7 +119,9 @@ impl Source {
         let mut counter = Counter::new();
         let directory = match self {
             Source::Directory(directory, _) => directory,
-            Source::Server(server) => return records_of_server(server, lost, each),
+            Source::Server(server) => {
+                return records_of_server(server, &mut corruption.unreadable, lost, each);
+            }
         };
         for (database, keyspace) in databases(directory, lost)? {
             counter.total += keyspace.len();
@@ -131,13 +136,26 @@ impl Source {
                     Err(error) => leave_out(error).map(|()| None)?,
                 };
                 counter.count();
-                if record.map(|record| each(database, record)).transpose()? == Some(Flow::Stop) {
+                let Some(record) = record else { continue };
+                if let Err(defect) = check(&record) {
+                    corruption
+                        .unreadable
+                        .skip(&InvalidKey { key: record.key, defect }.to_string())?;
+                } else if each(database, record)? == Flow::Stop {
                     return Ok(());
                 }
             }
         }
         Ok(())
     }
+}
+
+/// Checks that `import` would accept the value of a record. It copies those of unknown types as they are.
+fn check(record: &Record) -> std::result::Result<(), Defect> {
+    if record.tag == ValueTag::PLAIN || ValueType::of(record.tag, &record.value).is_none() {
+        return Ok(());
+    }
+    validity::check(&types::unpack(record.tag, &record.value).ok_or(Defect::Malformed)?)
 }
 
 fn catalog_of_server(server: &mut RemoteStore, lost: &mut Losses) -> Result<Vec<Entry>> {
@@ -163,6 +181,7 @@ fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
 
 fn records_of_server(
     server: &mut RemoteStore,
+    unreadable: &mut UnreadableKeys,
     lost: &mut Losses,
     each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
 ) -> Result<()> {
@@ -171,9 +190,17 @@ fn records_of_server(
     for database in server.databases()? {
         server.select(database)?;
         counter.total += server.count(None)?;
-        lost.unknown_types += server.list(&query, &mut |record| {
+        server.list_items(&query, &mut |item| {
             counter.count();
-            flow = each(database, record)?;
+            match item {
+                Item::Record(record) => flow = each(database, record)?,
+                Item::Unreadable { key, kind } if ValueType::named(kind.as_bytes()).is_some() => {
+                    let reason = "its value is invalid, or the server refuses DUMP for it";
+                    unreadable.skip(&format!("{} cannot be read: {reason}", named(&key)))?;
+                }
+                Item::Unreadable { .. } => lost.unknown_types += 1,
+                Item::Vanished(_) => {}
+            }
             Ok::<Flow, Failure>(flow)
         })?;
         if flow == Flow::Stop {

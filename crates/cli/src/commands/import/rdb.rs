@@ -13,12 +13,14 @@ use aryavarth_values::catalog::{self, IndexEntry};
 use aryavarth_values::glob::Pattern;
 use aryavarth_values::rdb::{Entry, Item, RdbError, RdbReader, Value, entry_of_library};
 use aryavarth_values::types;
+use aryavarth_values::validity::Defect;
 use serde_json::json;
 
 use crate::arguments::Import;
 use crate::commands::definitions::{Definitions, title};
 use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
 use crate::commands::skipped::{OnSkipped, Skipped};
+use crate::commands::unreadable::UnreadableKeys;
 use crate::commands::{Context, Location, import};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -27,13 +29,14 @@ use crate::formats::Operation;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::now;
+use crate::spelling::named;
 
 /// Number of items between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
 
 /// Runs the command on the file `name`. Fails with [`Exit::Input`] if the file is corrupt or
-/// truncated; the keys before that place are stored. With `--strict`, also fails if a key cannot be
-/// stored.
+/// truncated, or has an invalid value and there is no `--skip-unreadable`; the keys before that
+/// place are stored. With `--strict`, also fails if a key cannot be stored.
 pub fn run(
     source: Source,
     name: &str,
@@ -48,17 +51,19 @@ pub fn run(
     let first = rdb.read().map_err(fail)?;
     let acknowledge = Acknowledge::of(arguments);
     let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
-    filler.on_refusal = OnRefusal::Skip;
+    filler.on_refusal =
+        if arguments.skip_unreadable { OnRefusal::SkipAndNameAll } else { OnRefusal::Skip };
     let pattern = arguments.pattern.as_ref().map(|text| Pattern::new(text.as_encoded_bytes()));
     let mut loader = Loader {
         filler: &mut filler,
         skipped: Skipped::default(),
+        unreadable: UnreadableKeys::new(arguments.skip_unreadable, style),
         pattern,
         databases: Databases::new(arguments, context),
         definitions: Definitions::new(arguments, arguments.db, context, style),
     };
     let read = loader.load(first, rdb, length, &fail);
-    let mut skipped = loader.skipped;
+    let Loader { mut skipped, unreadable, .. } = loader;
     let (stored, outcome) = skipped.finish(filler, read, style);
     let part = counted(stored, "record");
     outcome.map_err(|failure| match stored {
@@ -71,8 +76,10 @@ pub fn run(
         note_rdb_file(directory, file)?;
     }
     if style == Style::Json || acknowledge == Acknowledge::Nothing {
-        let json = json!({ "records": stored, "skipped": skipped });
-        output.result(&json, &format!("imported {part}{}", skipped.suffix()))?;
+        let mut json = json!({ "records": stored, "skipped": skipped });
+        let mut text = format!("imported {part}{}", skipped.suffix());
+        unreadable.add_to_result(&mut json, &mut text);
+        output.result(&json, &text)?;
     }
     skipped.judge(OnSkipped::of(arguments.strict), style)
 }
@@ -130,6 +137,7 @@ impl Databases {
 struct Loader<'f, 'o> {
     filler: &'f mut Filler<'o>,
     skipped: Skipped,
+    unreadable: UnreadableKeys,
     pattern: Option<Pattern>,
     databases: Databases,
     definitions: Definitions,
@@ -192,7 +200,10 @@ impl Loader<'_, '_> {
         }
         let packed = match value {
             Value::Object(object) => types::pack(object),
-            Value::Malformed => None,
+            Value::Malformed | Value::Substring { .. } => Err(Defect::Malformed),
+            // Old releases of Redis have saved empty collections, which Redis skips as well.
+            Value::Invalid(Defect::Empty) => return Ok(()),
+            Value::Invalid(defect) => Err(defect),
             Value::TooLong => {
                 skipped.values_too_long += 1;
                 return Ok(());
@@ -202,9 +213,10 @@ impl Loader<'_, '_> {
                 return Ok(());
             }
         };
-        let Some((tag, value)) = packed else {
-            skipped.values_malformed += 1;
-            return Ok(());
+        let Ok((tag, value)) = packed else {
+            return self
+                .unreadable
+                .skip(&format!("{} has a corrupt or invalid value", named(&key)));
         };
         skipped.store(Operation::Set { key, value, tag, expires_at }, self.filler)
     }

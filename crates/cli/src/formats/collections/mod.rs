@@ -49,9 +49,9 @@ fn unsorted(object: Object) -> Value {
     written.expect("all keys are strings")
 }
 
-/// Reads a value of this type. The error describes what is wrong.
+/// Reads a value of this type without validating it. The error describes what is wrong with the JSON.
 pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
-    let object = match value_type {
+    Ok(match value_type {
         ValueType::String => Object::String(read::<Text>(json)?.0),
         ValueType::List => Object::List(texts(json)?),
         ValueType::Set => Object::Set(texts(json)?),
@@ -62,14 +62,7 @@ pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
         ValueType::Hash => Object::Hash(fields(json)?),
         ValueType::Stream => Object::Stream(read::<JsonStream>(json)?.into_stream()),
         ValueType::Module(module_type) => Object::Module(module::from_json(module_type, json)?),
-    };
-    let is_empty = match &object {
-        Object::List(items) | Object::Set(items) => items.is_empty(),
-        Object::SortedSet(members) => members.is_empty(),
-        Object::Hash(fields) => fields.is_empty(),
-        Object::String(_) | Object::Stream(_) | Object::Module(_) => false,
-    };
-    if is_empty { Err("it is empty".to_owned()) } else { Ok(object) }
+    })
 }
 
 fn read<T: DeserializeOwned>(json: Value) -> Result<T, String> {

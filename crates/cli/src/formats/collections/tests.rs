@@ -97,14 +97,13 @@ fn each_type_has_its_form() {
             _ => read == object,
         };
         assert!(same, "{text}: {read:?}");
-        assert!(types::pack(read).is_some(), "{text} can be stored");
+        assert!(types::pack(read).is_ok(), "{text} can be stored");
     }
 }
 
 #[test]
 fn what_is_wrong_is_said() {
     for (value_type, json, complaint) in [
-        (ValueType::List, json!([]), "empty"),
         (ValueType::List, json!(["a", 1]), "1 is not a string"),
         (ValueType::Set, json!({ "a": "b" }), "expected a sequence"),
         (ValueType::Set, json!([{ "base64": "?" }]), "not base64"),

@@ -141,6 +141,8 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
 fn stopped(why: impl Into<Stopped>) -> CommandError {
     let why = why.into();
     let code = match &why {
+        // Another attempt would find the same key.
+        Stopped::InvalidKey(key) => return CommandError::because(key),
         Stopped::SnapshotEnded => "SNAPSHOTENDED",
         Stopped::Shard(NoBackup::NoCluster | NoBackup::Leaderless(_)) => "CLUSTERDOWN",
         // Also after corruption, which a cluster repairs from other replicas.

@@ -1,6 +1,8 @@
 //! `REPLACEDATA`: replaces all keys and functions in one step, for `aryavarth restore`.
 //!
 //! `ADD` takes encoded commands. If they exceed the limits of a request, `PART` sends their first bytes.
+//! A command that fails ends the replacement. `TRY` is like `ADD`, but replies with the database, the key and the
+//! error of each command that can never succeed, so that the client can name these keys or leave them out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use aryavarth_connections::session::staging::Staging;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::{Data, Sender};
 use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::Database;
 
 use crate::command::Command;
 use crate::replacement::{self, Loader, step};
@@ -32,6 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
             arg::token("begin", "BEGIN"),
             arg::string("bytes").token("PART"),
             arg::string("commands").token("ADD"),
+            arg::string("tried-commands").token("TRY"),
             arg::token("commit", "COMMIT"),
             arg::token("abort", "ABORT"),
         ],
@@ -49,7 +53,7 @@ const LONG_VALUE: CommandError = CommandError::text(
 const NOT_BEGUN: CommandError =
     CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
 
-/// `REPLACEDATA BEGIN|PART bytes|ADD commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
+/// `REPLACEDATA BEGIN|PART bytes|ADD commands|TRY commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
 fn replace_data(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -64,16 +68,10 @@ fn replace_data(
     if is("BEGIN", 2) {
         return begin(cx, reply);
     }
-    if is("PART", 3) || is("ADD", 3) {
-        let (staging, bytes) = (cx.session.staging().cloned().ok_or(NOT_BEGUN)?, args[2].to_vec());
-        let is_last = args.is(1, "ADD");
-        return cx.offload_ok(reply, move |server| {
-            staging.end_idle();
-            let kept = keep_part(&server.data, &staging, &bytes);
-            let outcome = kept.and_then(|()| if is_last { add(server, &staging) } else { Ok(()) });
-            staging.begin_idle(clock::monotonic());
-            outcome.inspect_err(|_| replacement::abort(server, &staging))
-        });
+    for (word, action) in [("PART", Action::Part), ("ADD", Action::Add), ("TRY", Action::Try)] {
+        if is(word, 3) {
+            return receive(cx, action, args[2].to_vec(), reply);
+        }
     }
     if !is("COMMIT", 2) && !is("ABORT", 2) {
         return Err(CommandError::Syntax);
@@ -88,6 +86,51 @@ fn replace_data(
     cx.offload_ok(reply, move |server| {
         replacement::commit(server, &staging, || ())
             .inspect_err(|_| replacement::abort(server, &staging))
+    })
+}
+
+/// What is done with the bytes of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Part,
+    Add,
+    Try,
+}
+
+/// A key of the new data whose command has failed.
+struct RefusedKey {
+    database: Database,
+    key: Vec<u8>,
+    error: String,
+}
+
+fn receive(
+    cx: &mut ServerContext<'_, '_>,
+    action: Action,
+    bytes: Vec<u8>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let staging = cx.session.staging().cloned().ok_or(NOT_BEGUN)?;
+    cx.offload(reply, move |server, reply| {
+        staging.end_idle();
+        let outcome = keep_part(&server.data, &staging, &bytes).and_then(|()| match action {
+            Action::Part => Ok(Vec::new()),
+            Action::Add | Action::Try => add(server, &staging, action),
+        });
+        staging.begin_idle(clock::monotonic());
+        let refused = outcome.inspect_err(|_| replacement::abort(server, &staging))?;
+        if action != Action::Try {
+            reply.ok();
+            return Ok(());
+        }
+        reply.array(refused.len());
+        for RefusedKey { database, key, error } in refused {
+            reply.array(3);
+            reply.integer(database.0.into());
+            reply.bulk(&key);
+            reply.bulk(error.as_bytes());
+        }
+        Ok(())
     })
 }
 
@@ -129,13 +172,24 @@ fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
     Ok(())
 }
 
-fn add(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+fn add(
+    server: &Arc<Server>,
+    staging: &Staging,
+    action: Action,
+) -> Result<Vec<RefusedKey>, CommandError> {
     staging.load_parts(|bytes, database| {
         let mut loader = Loader::open(server, staging, *database)?;
-        loader.add(&bytes, 0)?;
+        let keys = loader.add_listing_keys(&bytes)?;
         drop(bytes);
         let refused = loader.flush(0).map_err(CommandError::because)?;
         *database = loader.database;
-        refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
+        let refused = refused.into_iter().map(|refused| {
+            if action != Action::Try || !refused.is_lasting() {
+                return Err(CommandError::new(refused.error));
+            }
+            let (database, key) = keys[refused.offset as usize].clone();
+            Ok(RefusedKey { database, key, error: refused.error })
+        });
+        refused.collect()
     })
 }

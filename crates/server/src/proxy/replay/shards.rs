@@ -153,8 +153,13 @@ impl<'s> Shards<'s> {
                     most = 1;
                     continue;
                 }
-                let offset = units[numbers[0]].offset;
-                self.refused.extend(first_error(&reply).map(|error| Refused { offset, error }));
+                let replies = match &reply {
+                    Value::Array(of_transaction) if numbers.len() > 1 => of_transaction.as_slice(),
+                    single => std::slice::from_ref(single),
+                };
+                self.refused.extend(numbers.iter().zip(replies).filter_map(|(number, reply)| {
+                    Some(Refused { offset: units[*number].offset, error: first_error(reply)? })
+                }));
                 numbers.iter().for_each(|number| is_done[*number] = true);
                 deadline = clock::monotonic() + TIMEOUT;
             }

@@ -57,8 +57,10 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
         let length = input.snapshot_length().ok()?;
         let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;
         while let Some(item) = snapshot.read().ok()? {
-            commands_for(item).ok()?.iter().for_each(|command| command.pack_into(&mut packed));
-            count += 1;
+            for command in commands_for(item).ok()? {
+                command.pack_into(&mut packed);
+                count += 1;
+            }
         }
         input.snapshot_end(length).ok()?;
         start = offset;

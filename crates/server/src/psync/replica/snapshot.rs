@@ -17,7 +17,7 @@ use super::follow::{Failure, check, check_flush, lacks_room};
 use super::indexes;
 use super::link::{Conversation, Input};
 use super::room::Gauge;
-use crate::rdb_files::{Flushes, Refused, commands_for, memory_for_input, spools_in};
+use crate::rdb_files::{Flushes, RecentKeys, Refused, commands_for, memory_for_input, spools_in};
 use crate::replacement::Loader;
 use crate::server::Server;
 
@@ -41,6 +41,7 @@ pub(super) fn stage(
     let spools = spools_in(server.spool_directory());
     let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(spools), 0);
     let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
+    let mut keys = RecentKeys::default();
     let gauge = Gauge::begin(&server.data);
     let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
     while let Some(item) = contain("RDB stream", || snapshot.read()).map_err(panicked)?? {
@@ -58,6 +59,7 @@ pub(super) fn stage(
             continue;
         }
         flushes.has_search |= matches!(item, Item::Index(_));
+        keys.note(offset, &item);
         match check_key(&item).and_then(|()| commands_for(item)) {
             Ok(commands) => commands
                 .iter()
@@ -66,7 +68,7 @@ pub(super) fn stage(
             Err(error) => check(&server.config, &[Refused { offset, error }])?,
         }
         if loader.is_full() {
-            match check_flush(&server.config, loader.flush(1)) {
+            match check_flush(&server.config, loader.flush(1).map(|it| keys.explain(it, 1))) {
                 Err(Failure::Unable(error)) if lacks_room(&error) => {
                     drop(loader);
                     while contain("RDB stream", || snapshot.read()).map_err(panicked)??.is_some() {}
@@ -86,7 +88,13 @@ pub(super) fn stage(
     }
     let (database, total) = (snapshot.stream_database(), snapshot.offset());
     input.snapshot_end(length)?;
-    match check_flush(&server.config, loader.flush(0)) {
+    let flushed = check_flush(&server.config, loader.flush(0).map(|it| keys.explain(it, 0)));
+    let completed = flushed.and_then(|()| {
+        let mut removals = keys.into_removals().into_iter();
+        removals.try_for_each(|it| loader.add(&it.packed(), total)).map_err(refused)?;
+        check_flush(&server.config, loader.flush(0))
+    });
+    match completed {
         Err(Failure::Unable(error)) if lacks_room(&error) => {
             Err(Failure::NoRoom { needed: gauge.needed(&server.data, counted, total) })
         }

@@ -124,10 +124,16 @@ impl<R: BufRead> Input<R> {
     }
 
     pub(super) fn pass_string(&mut self) -> Result<(), RdbError> {
+        self.begin_string()?.map_or(Ok(()), |length| self.pass(length))
+    }
+
+    /// Reads the length of a string whose bytes follow as they are. If the string is compressed or
+    /// an integer, reads all of it and returns `None`.
+    pub(super) fn begin_string(&mut self) -> Result<Option<u64>, RdbError> {
         let offset = self.offset;
         let first = self.byte()?;
         let length = match Opening::of(first) {
-            Some(Opening::Length(more)) => self.length_after(first, more)?,
+            Some(Opening::Length(more)) => return self.length_after(first, more).map(Some),
             Some(Opening::Integer(length)) => length as u64,
             Some(Opening::Compressed) => {
                 let packed = self.length()?;
@@ -136,6 +142,6 @@ impl<R: BufRead> Input<R> {
             }
             None => return Err(RdbError::Corrupt { offset }),
         };
-        self.pass(length)
+        self.pass(length).map(|()| None)
     }
 }

@@ -17,6 +17,7 @@ mod module;
 mod pieces;
 mod search;
 mod stream_pieces;
+mod string_pieces;
 mod unsupported;
 mod writer;
 
@@ -28,10 +29,12 @@ use self::extent::{N, Part, pass};
 use self::input::Input;
 use self::pieces::Rest;
 use self::stream_pieces::SpooledStream;
+use self::string_pieces::RestOfString;
 use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
 use crate::catalog::IndexEntry;
+use crate::validity::{self, Defect};
 
 pub use stream_pieces::Spool;
 pub use unsupported::Unsupported;
@@ -113,11 +116,24 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Object(Object),
+    /// A later piece of a long string, in an [`Item::More`].
+    Substring {
+        offset: u64,
+        bytes: Vec<u8>,
+    },
     /// A value of a type that only Redis has, with its name, such as `array` or `TSDB-TYPE`.
     Unsupported(String),
     TooLong,
-    /// The value is malformed or empty, but its end is known.
+    /// The value is malformed, but its end is known.
     Malformed,
+    /// The value was parsed, but breaks a rule of [`validity`].
+    Invalid(Defect),
+}
+
+impl Value {
+    fn validated(object: Object) -> Value {
+        validity::check(&object).map_or_else(Value::Invalid, |()| Value::Object(object))
+    }
 }
 
 /// Whether a file that begins with these bytes is an RDB file.
@@ -162,6 +178,7 @@ pub struct RdbReader<R> {
     create_spool: Option<Box<CreateSpool>>,
     /// The collection whose next piece follows.
     rest: Option<Rest>,
+    rest_of_string: Option<RestOfString>,
     spooled: Option<Box<SpooledStream>>,
     has_ended: bool,
 }
@@ -200,6 +217,7 @@ impl<R: BufRead> RdbReader<R> {
             queued: VecDeque::new(),
             create_spool: None,
             rest: None,
+            rest_of_string: None,
             spooled: None,
             has_ended: false,
         })
@@ -221,7 +239,7 @@ impl<R: BufRead> RdbReader<R> {
         RdbReader { memory, longest, ..self }
     }
 
-    /// A collection that would be too long continues in [`Item::More`]. For each such stream, `create_spool`
+    /// A collection or a string that would be too long continues in [`Item::More`]. For each such stream, `create_spool`
     /// provides an empty file.
     pub fn in_pieces<S: Spool + 'static>(
         self,
@@ -268,6 +286,9 @@ impl<R: BufRead> RdbReader<R> {
         }
         if let Some(rest) = self.rest.take() {
             return Ok(Some(Item::More(Box::new(self.later_piece(rest)?))));
+        }
+        if let Some(rest) = self.rest_of_string.take() {
+            return Ok(Some(Item::More(Box::new(self.next_string_piece(rest)?))));
         }
         if let Some(spooled) = self.spooled.take() {
             return Ok(Some(Item::More(Box::new(self.later_stream_piece(spooled)?))));
@@ -391,7 +412,7 @@ impl<R: BufRead> RdbReader<R> {
     /// Parses the bytes that the input has kept.
     fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
         let limits = (self.longest, self.memory);
-        parse_kept(&mut self.input, limits, parse).map_or_else(Value::from, Value::Object)
+        parse_kept(&mut self.input, limits, parse).map_or_else(Value::from, Value::validated)
     }
 
     fn string(&mut self) -> Result<Vec<u8>, RdbError> {

@@ -5,7 +5,8 @@
 //!                             └ Entry ┘   └ More ┘    └ More, with the deadline of the key
 //! ```
 //!
-//! Each piece is parsed as a value of its own. Streams have [other pieces](super::stream_pieces).
+//! Each piece is parsed as a value of its own. [Streams](super::stream_pieces) and
+//! [strings](super::string_pieces) have other pieces.
 
 use std::io::BufRead;
 
@@ -15,6 +16,7 @@ use super::{Entry, RdbError, RdbReader, Value};
 use crate::rdb::read;
 use crate::rdb::stream::Layout;
 use crate::rdb::string::LENGTH_64;
+use crate::validity::Defect;
 
 /// The first piece has at most this part of the longest value, and this part of its memory.
 const PART_OF_LONGEST: u64 = 2;
@@ -27,7 +29,7 @@ const LATER: Size = Size { bytes: 1 << 20, elements: 1000 };
 /// A piece ends with the element that reaches one of these.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
-    bytes: u64,
+    pub bytes: u64,
     elements: u64,
 }
 
@@ -55,6 +57,9 @@ impl<R: BufRead> RdbReader<R> {
         let size = Size { bytes, elements: self.memory / ELEMENT_MEMORY };
         if let Some(layout) = Layout::of(kind).filter(|_| has_pieces) {
             return self.first_stream_piece((key, expires_at), (kind, layout), &parts[1..], size);
+        }
+        if kind == read::kind::STRING {
+            return self.first_string_piece((key, expires_at), size.bytes);
         }
         let (header, element) = match parts {
             [Part::Each(element)] if has_pieces => (Vec::new(), *element),
@@ -91,6 +96,9 @@ impl<R: BufRead> RdbReader<R> {
             self.rest = Some(rest);
             return Ok(entry);
         }
+        // Callers skip an empty collection without an error, but here more elements follow.
+        let is_empty_start = rest.count > 0 && value == Value::Invalid(Defect::Empty);
+        let value = if is_empty_start { Value::Malformed } else { value };
         // The pieces after a bad one are passed over.
         (0..rest.count).try_for_each(|_| pass(rest.element, &mut self.input))?;
         Ok(Entry { key: rest.key, value, expires_at: rest.expires_at })

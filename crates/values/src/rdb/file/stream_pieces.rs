@@ -74,7 +74,10 @@ impl<R: BufRead> RdbReader<R> {
         let first = Some(std::mem::take(&mut counters.entries));
         let (groups, producers) = (std::mem::take(&mut counters.groups), counters.producers.take());
         let value =
-            Value::Object(Object::Stream(Stream { groups, producers, ..Stream::default() }));
+            Value::validated(Object::Stream(Stream { groups, producers, ..Stream::default() }));
+        if !matches!(value, Value::Object(_)) {
+            return Ok(Entry { key, value, expires_at });
+        }
         let entry = Entry { key: key.clone(), value, expires_at: None };
         let rest =
             SpooledStream { key, expires_at, nodes, nodes_left, first, entries_left, counters };

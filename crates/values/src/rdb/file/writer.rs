@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use super::opcode;
 use crate::catalog;
-use crate::dump::{Key, Value};
+use crate::dump::{Key, Value, with_key};
 use crate::rdb::string::{write_length, write_string};
 use crate::rdb::write::{Format, Outline};
 use crate::rdb::{DumpError, crc64, encode_functions, module, open};
@@ -80,8 +80,12 @@ impl<W: Write> RdbWriter<W> {
     /// Adds a key. Reads a large value twice, as its length precedes its elements.
     ///
     /// # Errors
-    /// Those of `to`, and of the reader of the key.
+    /// Those of `to`, and of the reader of the key. Nothing was written if a collection is invalid.
     pub fn key(&mut self, key: &Key<'_>) -> io::Result<()> {
+        self.write_key(key).map_err(|error| with_key(&key.name, error))
+    }
+
+    fn write_key(&mut self, key: &Key<'_>) -> io::Result<()> {
         match &key.value {
             Value::Whole(object) => {
                 let outline = Outline::of(object, self.format);

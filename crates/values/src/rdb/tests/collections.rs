@@ -5,7 +5,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::listpack::{self, Item};
-use crate::types;
 
 fn bytes(text: &str) -> Vec<u8> {
     text.as_bytes().to_vec()
@@ -306,7 +305,7 @@ fn each_part_of_a_stream_is_checked() {
     let changed = |from: &[u8], to: &[u8]| {
         let place = body.windows(from.len()).position(|part| part == from).unwrap();
         let body = [&body[..place], to, &body[place + from.len()..]].concat();
-        decode(&sealed(&body, 11), LONGEST).ok().and_then(types::pack).is_some()
+        decode(&sealed(&body, 11), LONGEST).is_ok()
     };
     assert!(changed(b"bob", b"bob"));
     for (from, to) in [

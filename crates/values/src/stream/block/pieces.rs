@@ -168,7 +168,7 @@ impl<'a> Block<'a> {
         let capacity = capacity(names);
         // `piece_has_room` only estimates, so a piece may be a little longer than its capacity.
         let is_long = bytes.len() > capacity + capacity / 4 && self.entries().nth(1).is_some();
-        if !is_long || self.check().is_none() {
+        if !is_long || self.check().is_none_or(|ids| ids.are_reused) {
             return put(self.with_items(Cow::Borrowed(&self.items)));
         }
         // After `XSETID`, later ids may be used again, so they must not become keys.
