@@ -180,12 +180,12 @@ fn a_replica_saves_the_data_that_has_replaced_its_own() {
 /// Writes keys with 100 kB each, which do not compress.
 pub fn write_megabytes(client: &mut Connection, prefix: &str, megabytes: usize) {
     let mut state = 1_u64;
+    let next = |_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 56) as u8
+    };
+    let value: Vec<u8> = (0..100_000).map(next).collect();
     for number in 0..10 * megabytes {
-        let next = |_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 56) as u8
-        };
-        let value: Vec<u8> = (0..100_000).map(next).collect();
         client.call(&[b"SET", format!("{prefix}:{number}").as_bytes(), &value]);
     }
 }
