@@ -221,16 +221,12 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     let mut connection = client(&service);
     redis::pipe().cmd("SAVE").cmd("BGREWRITEAOF").exec(&mut connection).unwrap();
     eventually("the rewrite", || info(&mut connection, "aof_rewrite_in_progress") == "0");
-    let () = connection.set("new", 1).unwrap();
+    // A tiny file could fit into the few blocks that become free during a shutdown.
+    let () = connection.set("new", "x".repeat(2 << 20)).unwrap();
     disk.fill();
     service.end().unwrap_err();
     assert_set_aside(path);
-    // The shutdown may free enough space for a small base.
-    let in_folder = |name| path.join("appendonlydir").join(name);
-    assert!(
-        has(&in_folder("appendonly.aof.manifest"), "OUTDATED")
-            || has(&in_folder("appendonly.aof.2.base.rdb"), "new")
-    );
+    assert!(has(&path.join("appendonlydir/appendonly.aof.manifest"), "OUTDATED"));
     disk.free();
     assert_eq!(serve(path, &[&["appendonly", "yes"]], &[]), "new");
 }
