@@ -189,7 +189,12 @@ impl Scope {
         if *self != Scope::held(data) {
             return Ok(None);
         }
-        Ok(Some(keyspace.len().saturating_sub(self.own_keys(keyspace)?)))
+        let own_before = self.own_keys(keyspace)?;
+        let records = keyspace.len();
+        // A node adds keys of its own in the background. If it has just done so, it is unknown
+        // whether `records` includes them, and only a scan gives the right number.
+        let is_stable = self.own_keys(keyspace)? == own_before;
+        Ok(is_stable.then(|| records.saturating_sub(own_before)))
     }
 
     /// The number of keys in a keyspace that the server stores for itself.

@@ -34,10 +34,10 @@ use super::stream::StreamAt;
 use super::string::StringAt;
 use super::value::ValueAt;
 use super::work::Work;
-use crate::error::{CommandError, CommandResult, Needs};
+use crate::error::{CommandError, CommandResult, LOST, Needs};
 use crate::eviction::Kept;
 use crate::handles::access::{DataAccess, Source};
-use crate::scope::{NEEDS_ALL_SHARDS, Scope, key_with_slot_of};
+use crate::scope::{NEEDS_ALL_SHARDS, ReadFrom, Scope, key_with_slot_of};
 use crate::{Caller, Data};
 
 /// Minimum size of a value that another thread processes, in bytes.
@@ -283,6 +283,17 @@ impl<'c, 's> Context<'c, 's> {
             && !key_with_slot_of(pattern).is_some_and(is_here)
         {
             return Err(NEEDS_ALL_SHARDS);
+        }
+        // A lease may have lapsed since the command was routed. The scope then lacks that shard, and
+        // the command would silently miss its keys.
+        let covers_led_shards = flags.part().is_none()
+            && *self.caller.reads == ReadFrom::Leader
+            && !self.caller.sender.is_trusted()
+            && !key_with_slot_of(pattern).is_some_and(is_here);
+        if covers_led_shards
+            && (Scope::is_hindered(self.data()) || Scope::led(self.data()) != scope)
+        {
+            return Err(LOST);
         }
         Ok(scope)
     }
