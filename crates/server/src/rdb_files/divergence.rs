@@ -105,32 +105,59 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
     }
     let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
     let names = names.join(", ");
+    // The file from which the store was created has no writes of a Redis that ran in between.
+    let is_seed = role == Role::Single && files <= Files::OfRedis && inspection.are_files_origin();
+    if is_seed && config.keep_replaced_data == Switch::No && instances::can_move(folder) {
+        return Ok(Fate::Discarded);
+    }
+    let advice = || further_advice(config, is_seed);
     match decide(files, role, inspection.store()?) {
         Verdict::Continue => {
             tracing::info!(files = names, "files of Redis changed: continuing with the store");
             Ok(Fate::Served)
         }
         // The folder of a converted KVS1 store may also have the logs of other programs.
-        Verdict::Load if instances::can_move(folder) => inspection.fate_of_replaced(files, &paths),
-        _ => Err(io::Error::other(refusal(files, role, &names, folder))),
+        Verdict::Load if instances::can_move(folder) => {
+            if inspection.has_no_own_data()? {
+                return Ok(Fate::Discarded);
+            }
+            check_last_save(config, &paths).map_err(|why| io::Error::other(why + &advice()))?;
+            inspection.fate_of_replaced(files)
+        }
+        _ => Err(io::Error::other(refusal(files, role, &names, folder) + &advice())),
     }
 }
 
 /// Refuses an RDB file that has appeared after the server set its own aside. Many entry points fetch a
 /// backup whenever that file is missing, so the operator may not want the data to be replaced.
-fn check_last_save(config: &Config, changed: &[PathBuf]) -> io::Result<()> {
+fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     let dump = dump_path(config);
     let outdated = outdated_path(config);
     if !outdated.is_file() || !changed.contains(&dump) {
         return Ok(());
     }
-    Err(io::Error::other(format!(
+    Err(format!(
         "the last save did not succeed, and {dump} has appeared since, perhaps only because it was \
          missing. The store has later writes, so nothing was changed. To continue with the store, \
          move {dump} to another directory. To load it instead, move {outdated} to another directory",
         dump = dump.display(),
         outdated = outdated.display()
-    )))
+    ))
+}
+
+/// Returns what a refusal adds after a failed save, and if the files are the seed of the store.
+fn further_advice(config: &Config, is_seed: bool) -> String {
+    let mut advice = String::new();
+    if outdated_path(config).is_file() {
+        advice += ". If the last save failed for lack of space, a file that was copied here since may \
+                   be incomplete. ";
+        advice += &earlier_store::describe_space(&config.dir);
+    }
+    if is_seed {
+        advice += ". The store was created from a file with the same content: if it is meant to replace \
+                   the data at each start, set the variable ARYAVARTH_KEEP_REPLACED_DATA=no";
+    }
+    advice
 }
 
 fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
@@ -284,20 +311,12 @@ impl Inspection<'_> {
         })
     }
 
-    /// Decides what becomes of the store now that the `changed` files are to replace it.
-    fn fate_of_replaced(&mut self, state: Files, changed: &[PathBuf]) -> io::Result<Fate> {
-        if self.has_no_own_data()? {
-            return Ok(Fate::Discarded);
-        }
+    /// Decides what becomes of a store with data of its own, now that the files are to replace it.
+    fn fate_of_replaced(&self, state: Files) -> io::Result<Fate> {
         let config = self.config;
         let files = self.files_to_load();
-        let keeps_nothing = config.keep_replaced_data == Switch::No;
-        let is_seed = keeps_nothing && self.are_files_origin();
-        if !is_seed {
-            check_last_save(config, changed)?;
-        }
         // A file that was only written again may be an accident, such as `touch`.
-        if is_seed || keeps_nothing && state != Files::Rewritten {
+        if config.keep_replaced_data == Switch::No && state != Files::Rewritten {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);
         }

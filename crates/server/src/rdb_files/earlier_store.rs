@@ -58,11 +58,10 @@ pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
     } else {
         return Ok(());
     };
-    let oldest: Vec<String> =
-        kept.iter().take(surplus).map(|folder| format!("'{}'", folder.display())).collect();
+    let oldest = &kept[..surplus.min(kept.len())];
     let remedy = match oldest.is_empty() {
         true => "enlarge the volume".to_owned(),
-        false => format!("remove the oldest kept store: rm -r {}", oldest.join(" ")),
+        false => format!("remove the oldest kept store: {}", removal_command(oldest)),
     };
     Err(io::Error::other(format!(
         "the files of Redis were replaced or removed, but {problem}. The store may have writes that \
@@ -70,6 +69,20 @@ pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
          instead, as when the data is meant to be replaced at each start, set the variable \
          ARYAVARTH_KEEP_REPLACED_DATA=no"
     )))
+}
+
+/// Returns sentences for an operator on the free space, and on the kept stores that take some of it.
+pub(super) fn describe_space(directory: &Path) -> String {
+    let free = format!("The volume has {} free", space::mebibytes(space::free_space(directory)));
+    match kept_stores(directory).unwrap_or_default().as_slice() {
+        [] => free,
+        kept => format!("{free}. To remove the kept earlier stores: {}", removal_command(kept)),
+    }
+}
+
+fn removal_command(folders: &[PathBuf]) -> String {
+    let quoted: Vec<String> = folders.iter().map(|it| format!("'{}'", it.display())).collect();
+    format!("rm -r {}", quoted.join(" "))
 }
 
 /// Removes the store, whose data exists elsewhere, or is not wanted by the operator.

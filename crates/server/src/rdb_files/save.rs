@@ -10,10 +10,11 @@
 )]
 
 use std::fs;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use aryavarth::Fullness;
 use aryavarth_cluster::clock;
 use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
@@ -23,7 +24,7 @@ use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_values::rdb::Format;
 
 use super::dump::Dump;
-use super::dump::Survey;
+use super::dump::{Survey, has_snapshot_ended};
 use super::outdated::{PreviousFile, is_placeholder, outdated_path};
 use super::own_files;
 use super::space::{self, BoundedFile};
@@ -46,10 +47,20 @@ pub(crate) enum AtShutdown {
 
 /// Why there is no new RDB file.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write {}: {source}", path.display())]
+#[error("cannot write {}: {source}; {}", path.display(), remedy(source))]
 struct SaveError {
     path: PathBuf,
     source: io::Error,
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "enlarge the volume, remove any folders `segments-before-redis-*` and `redis-originals`, \
+             or set `keep-replaced-data no`, and then send SAVE"
+        }
+        _ => "correct that, and then send SAVE",
+    }
 }
 
 /// Writes a checkpoint and the RDB file, after
@@ -160,9 +171,15 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         tracing::info!(file = %path.display(), keys, "RDB file written");
         Ok(())
     };
-    replace().map_err(|source| {
+    replace().map_err(|source: io::Error| {
         // It may not exist.
         let _ = fs::remove_file(&unfinished);
+        // The store ends its snapshots when it needs their space.
+        let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= Fullness::Tight);
+        let source = match is_full && has_snapshot_ended(&source) {
+            true => io::Error::new(ErrorKind::StorageFull, "the disk is full"),
+            false => source,
+        };
         CommandError::because(SaveError { path, source })
     })
 }

@@ -252,7 +252,10 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     let mut saved = is_current.then_some(dump);
     if keeps_append_only && (is_on || final_save != FinalSave::Never) {
         let renewed = renew_append_only(server, &config, saved);
-        saved = Some(renewed.map_err(CommandError::because)?);
+        // If both have failed, the error of the RDB file has the better advice.
+        outcome.clone()?;
+        let failed = |error| CommandError::because(format!("append-only files: {error}"));
+        saved = Some(renewed.map_err(failed)?);
     } else if keeps_append_only {
         return outcome;
     }

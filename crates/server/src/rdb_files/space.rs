@@ -41,7 +41,7 @@ fn available(volume: rustix::io::Result<StatVfs>) -> u64 {
 
 /// Returns the space that must remain free for the log after a file of `length` bytes is written.
 fn headroom(length: u64) -> u64 {
-    (length / 16).clamp(length.min(4 * MIB), 1024 * MIB)
+    (length / 16).clamp(length.min(MIB), 1024 * MIB)
 }
 
 /// Returns the free space that is needed to write a file of `length` bytes.

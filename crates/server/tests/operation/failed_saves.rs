@@ -115,6 +115,27 @@ fn a_backup_that_appears_after_a_failed_save_is_loaded_only_if_the_operator_conf
 }
 
 #[test]
+fn the_refusal_of_a_seed_after_a_failed_save_names_a_setting_that_works() {
+    let directory = directory(DUMP);
+    let path = directory.path();
+    let copy_seed = || fs::copy(fixture("dump.rdb"), path.join("dump.rdb")).unwrap();
+    serve(path, &[], &["SET own 1"]);
+    copy_seed();
+    let service = Service::start_with_redis_options(path, &[]);
+    let () = client(&service).set("own", 2).unwrap();
+    block_saves(path);
+    assert!(service.end().unwrap_err().to_string().contains("then send SAVE"));
+    allow_saves(path);
+    copy_seed();
+    let refusal = Service::open_in(path, as_redis(), &[]).err().unwrap().to_string();
+    for part in ["MiB free", "rm -r '", "ARYAVARTH_KEEP_REPLACED_DATA=no"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    let keys = serve(path, &[&["keep-replaced-data", "no"]], &[]);
+    assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
+}
+
+#[test]
 fn a_failed_save_leaves_a_file_that_is_current_or_the_only_copy() {
     let keeps_nothing: &[&[&str]] = &[&["save", ""], &["appendonly", "no"]];
     let directory = directory(DUMP);
