@@ -7,7 +7,7 @@ use aryavarth_write_path::{State, planted};
 use crate::Data;
 use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
-use crate::sweep::{batch_limit, queue_of};
+use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_of};
 
 /// Maximum number of collections in one batch. They are checked while the queue is locked.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 128;
@@ -68,7 +68,7 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
         && let Some(id) = candidates.pop_if(|id| *id == last || queue_of(data, *id) == queue_id)
     {
         let keys = removal.unless_failed(keys_without_root(data, id, room));
-        room -= keys.len();
+        room = room.saturating_sub(keys.iter().map(|key| weight(key)).sum());
         found.extend((!keys.is_empty()).then_some((id, keys)));
     }
     let unfinished = found.last().map(|(id, _)| *id).filter(|_| room == 0);
@@ -111,8 +111,22 @@ fn keys_without_root(
     if Root::read(data, id, &value_or_empty(data, &first)?)? != Root::Missing {
         return Ok(Vec::new());
     }
-    let keys = data.databases.elements().range(first..id.end_of_all()).keys();
-    Ok(keys.take(most).collect::<aryavarth::Result<_>>()?)
+    let mut keys = Vec::new();
+    let mut total = 0;
+    for key in data.databases.elements().range(first..id.end_of_all()).keys() {
+        let key = key?;
+        total += weight(&key);
+        keys.push(key);
+        if total >= most {
+            break;
+        }
+    }
+    Ok(keys)
+}
+
+/// Returns how many elements a key counts as in the limit of a batch. A tombstone contains its key.
+fn weight(key: &[u8]) -> usize {
+    1 + key.len() / REMOVAL_BYTES
 }
 
 /// Whether a collection is deleted, and not in use. An uncommitted removal does not count, because it

@@ -29,7 +29,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::{Entry, Fullness};
+use aryavarth::{Claim, Entry, Fullness};
 use aryavarth_cluster::clock;
 use aryavarth_values::elements::{CollectionId, Part};
 use aryavarth_values::types::ValueType;
@@ -52,6 +52,8 @@ const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of elements that one batch removes.
 pub const AT_ONCE: usize = 512;
+/// Bytes that the removal of an element writes at most, unless its name is longer than that.
+const REMOVAL_BYTES: usize = 1 << 10;
 
 /// Starts the thread. It ends with the server.
 ///
@@ -290,10 +292,16 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
     is_free.then_some(state)
 }
 
-/// Maximum number of elements that the next batch removes: fewer under backpressure.
+/// Maximum number of elements that the next batch removes. It is lower under backpressure, and on a
+/// nearly full disk, where the batch must fit into half of the room for removes.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
     let queue_id = queue_of(data, id);
-    data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE)
+    let limit = data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE);
+    if data.store.fullness() == Fullness::Ample {
+        return limit;
+    }
+    let room = usize::try_from(data.store.reserved_room(Claim::Remove)).unwrap_or(usize::MAX);
+    limit.min((room / 2 / REMOVAL_BYTES).max(1))
 }
 
 pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
