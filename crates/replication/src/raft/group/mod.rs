@@ -104,13 +104,21 @@ impl Group {
     /// On the leader: whether a majority has disk space for writes that grow the stores. Entries
     /// that a majority cannot store would also block the removals after them.
     pub fn can_grow(&self) -> bool {
-        self.fullness() < Fullness::Tight
+        self.fullness_of_voters(self.0.store.fullness()) < Fullness::Tight
     }
 
     /// On the leader: returns the state of the fullest disk if the stores cannot
-    /// [grow](Group::can_grow), and [`Fullness::Ample`] if they can.
+    /// [grow](Group::can_grow), and [`Fullness::Ample`] if they can. A leader also waits for its own
+    /// compaction while the followers have space, because its replica would otherwise stop.
     pub fn fullness(&self) -> Fullness {
-        let own = (self.0.node, self.0.store.fullness());
+        match self.0.store.fullness() {
+            Fullness::Backlogged => Fullness::Backlogged,
+            own => self.fullness_of_voters(own),
+        }
+    }
+
+    fn fullness_of_voters(&self, own: Fullness) -> Fullness {
+        let own = (self.0.node, own);
         let since = Moment::now() - 2 * self.0.timing.lease();
         let state = self.0.state();
         state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
