@@ -13,6 +13,9 @@ use crate::replicated::LockedLogs;
 /// A segment is ended if more than one in this many of its bytes are stale, and disk space is
 /// short.
 const STALE_PART: u64 = 64;
+/// With replicated logs, a segment is ended only if it has this many bytes of garbage. Kept entries
+/// can delay its removal for long, and each further segment takes a block of the disk.
+const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
 /// How often a write makes space, if compaction on another thread takes that space each time.
 const ATTEMPTS: u32 = 4;
 
@@ -150,6 +153,7 @@ impl Compactor {
             let usage = segment.usage();
             let garbage = usage.stale + usage.tombstones;
             match effort {
+                _ if self.replicas.in_use() && garbage < MIN_GARBAGE_WITH_ENTRIES => false,
                 Effort::ForRemoves => garbage > 0,
                 _ => garbage * STALE_PART > segment.records_length(),
             }
