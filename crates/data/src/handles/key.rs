@@ -110,18 +110,23 @@ impl KeyAt<'_, '_, '_> {
         // The elements of a large collection have the slot of its key. A key with another slot may get
         // another shard by a split, so it gets copies of the elements.
         let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
-        let value = match cx.stored_value(from)? {
-            Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
-            value => value,
-        };
-        let value = value.ok_or(CommandError::NoSuchKey)?;
-        // Checked first, as this may fail. Only the last record of a batch may be very large.
-        cx.limits().check_move(from, to, value.bytes.len())?;
-        let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
-        Change::rename(cx, from, to, &value).write(cx, |cx| {
-            cx.write_together(|cx| {
-                cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
-                cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
+        let value = cx.stored_value(from)?.ok_or(CommandError::NoSuchKey)?;
+        let is_large = super::write::is_long(&value) || (has_other_slot && is_root(value.tag));
+        cx.replacing_by_copy(is_large, |cx| {
+            let value = match has_other_slot {
+                true => {
+                    cx.collections().copy_of(from, value, to)?.ok_or(CommandError::NoSuchKey)?
+                }
+                false => value,
+            };
+            // Checked first, as this may fail. Only the last record of a batch may be very large.
+            cx.limits().check_move(from, to, value.bytes.len())?;
+            let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
+            Change::rename(cx, from, to, &value).write(cx, |cx| {
+                cx.write_together(|cx| {
+                    cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
+                    cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
+                })
             })
         })
     }
@@ -135,12 +140,14 @@ impl KeyAt<'_, '_, '_> {
         }
         // Checked first, as in `rename`.
         cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
-        let value = cx.collections().detach(key, value)?;
-        Change::move_to(cx, key, database, &value).write(cx, |cx| {
-            cx.write_together(|cx| {
-                cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
-                cx.in_database(database, |cx| {
-                    cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
+        cx.replacing_by_copy(super::write::is_long(&value), |cx| {
+            let value = cx.collections().detach(key, value)?;
+            Change::move_to(cx, key, database, &value).write(cx, |cx| {
+                cx.write_together(|cx| {
+                    cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
+                    cx.in_database(database, |cx| {
+                        cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
+                    })
                 })
             })
         })?;

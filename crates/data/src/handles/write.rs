@@ -61,13 +61,31 @@ impl Context<'_, '_> {
             if types::is_root(value.tag) {
                 return cx.renew_root(key, value, event);
             }
-            // Most keys get only one deadline. After a second one, more are likely.
-
-            let value =
-                if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
-            cx.put(key, &value, &[event])
+            cx.replacing_by_copy(is_long(&value), |cx| {
+                // Most keys get only one deadline. After a second one, more are likely.
+                let value =
+                    if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
+                cx.put(key, &value, &[event])
+            })
         })?;
         Ok(true)
+    }
+
+    /// Runs `work`, which replaces a value by a copy with another key or deadline. If the value
+    /// `is_large`, the copy may exceed the share of a full disk for updates. It adds next to nothing in
+    /// the end, so it may use more of the reserve.
+    pub(super) fn replacing_by_copy<R>(
+        &mut self,
+        is_large: bool,
+        work: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let before = self.access.least_claim;
+        if is_large {
+            self.access.least_claim = before.max(aryavarth::Claim::Remainder);
+        }
+        let result = work(self);
+        self.access.least_claim = before;
+        result
     }
 
     /// Writes the root that `key` already has, with another deadline or state. Its owner remains valid.
@@ -293,6 +311,11 @@ impl Context<'_, '_> {
             self.queue().annotate(notes);
         }
     }
+}
+
+/// Whether a value is one record of several kilobytes.
+pub(super) fn is_long(value: &Value) -> bool {
+    value.bytes.len() >= elements::SHORTEST_DIVIDED
 }
 
 /// Writes the owner of a large collection, from which the server recognizes that the collection was

@@ -214,10 +214,13 @@ fn prepare_trials(client: &mut Client) -> Vec<Trial> {
 
 fn try_all_commands(client: &mut Client) {
     let trials = prepare_trials(client);
+    client.run(&format!("SET long {} EX 10000", "x".repeat(150_000)));
     client.0.call(&[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]);
     let value = "x".repeat(2000);
     client.fill(|number| format!("SET filler:{number} {value}"));
     try_scripts(client);
+    // This copies a value that is larger than the share of the reserve for updates.
+    client.run("GETEX long PERSIST");
     let mut fillers = 0..;
     for Trial { key, lines, wrapper } in trials {
         // Takes what the earlier commands have freed.
