@@ -83,7 +83,7 @@ use self::watch::Watches;
 /// Maximum number of empty batches kept for reuse.
 const SPARE: usize = 4;
 /// Larger batches are not kept.
-const SPARE_BYTES: u64 = 8 << 20;
+const SPARE_BYTES: u64 = 1 << 20;
 /// How long writes that add data fail at once after the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 
