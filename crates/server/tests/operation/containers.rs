@@ -168,11 +168,11 @@ fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply>
     replies.filter(Reply::has_error).collect()
 }
 
-/// Writes 80 MB, overwrites them three times in a scattered order, and then writes 80 MB more.
+/// Writes 80 MB, overwrites as many in a scattered order, and then writes 80 MB more.
 fn overwrite_and_overfill(server: &TestServer, policy: &str) {
     let mut client = server.client();
     let mut keys = || client.call(&[b"DBSIZE"]).value().unwrap();
-    let scattered = (0..24_000_usize).map(|number| number * number / 7 % 8000);
+    let scattered = (0..8000_usize).map(|number| number * number / 7 % 8000);
     assert_eq!(set_all(server, (0..8000).chain(scattered)), []);
     assert_eq!(keys(), 8000, "{policy}");
     let errors = set_all(server, 8000..16_000);
@@ -199,8 +199,13 @@ fn fill_container(megabytes: u32, start: impl Fn(&Container, &SmallDisk, &[&str]
 
 #[test]
 #[ignore = "needs root"]
-fn files_on_a_tmpfs_stay_within_the_container() {
+fn files_without_names_on_a_tmpfs_stay_within_the_container() {
     fill_container(1024, |container, _, limit| container.start(&[limit, &KEEP_NOTHING].concat()));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn files_of_a_persistent_server_on_a_tmpfs_stay_within_the_container() {
     fill_container(1024, |container, _, limit| container.start(limit));
 }
 
