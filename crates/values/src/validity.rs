@@ -22,7 +22,7 @@
 
 use std::collections::HashSet;
 
-use crate::rdb::{Group, Object, Stream};
+use crate::rdb::{EntryId, Group, Object, Stream};
 use crate::stream::Retention;
 
 /// The reason why a value is invalid.
@@ -40,8 +40,8 @@ pub enum Defect {
     NotANumber,
     #[error("a stream entry has no fields")]
     EntryWithoutFields,
-    /// The ids of the entries or of the pending entries do not ascend, or an entry is above the
-    /// last id of its stream.
+    /// The ids of the entries or of the pending entries do not ascend from 0-1, or an entry is
+    /// above the last id of its stream.
     #[error("stream ids are out of order")]
     UnorderedIds,
     #[error("a pending entry has no consumer")]
@@ -133,6 +133,8 @@ fn check_stream(stream: &Stream) -> Result<(), Defect> {
 fn check_group(group: &Group) -> Result<(), Defect> {
     let consumers = count_distinct(group.consumers.iter().map(|it| it.name.as_slice()))?;
     require(group.pending.is_sorted_by(|one, next| one.id < next.id), Defect::UnorderedIds)?;
+    // No entry has the id 0-0, and a large stream stores its consumers under that id.
+    require(group.pending.iter().all(|it| it.id != EntryId::default()), Defect::UnorderedIds)?;
     require(group.pending.iter().all(|it| it.consumer < consumers), Defect::MissingConsumer)
 }
 

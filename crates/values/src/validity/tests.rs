@@ -40,7 +40,10 @@ fn read_back(value_type: ValueType, stored: &[u8]) -> Object {
 fn all_formats_refuse_the_same_values() {
     use ValueType::{Hash, List, Set, SortedSet, Stream};
     let stream = |last_id, items| stored_stream(last_id, &block(items));
+    // The group `g` has the consumer `c`, and a pending entry with the id 0-0.
+    let zero_is_pending = [&[0; 40][..], &block("g 0 0 -1 1 c 5 5 1 0 0 0 5 1")].concat();
     for (value_type, stored, defect) in [
+        (Stream, zero_is_pending, Defect::UnorderedIds),
         (List, b"\0\0\0\0".to_vec(), Defect::Empty),
         (Set, b"\x01\x02\x01a\x01a".to_vec(), Defect::RepeatedName),
         (SortedSet, b"\0\x01\0\0\0\0\0\0\xf8\x7f\x01a".to_vec(), Defect::NotANumber),
