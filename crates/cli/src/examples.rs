@@ -95,9 +95,10 @@ Examples:
 
 From an RDB file of Redis or Valkey, or from a running server with --from, keys of all types are
 copied with their times of expiry, and libraries of functions. Databases keep their numbers. Keys
-of types that modules add, and keys that the target refuses, are skipped with a warning, or with
-exit code 9 if --strict is given. The variable ARYAVARTH_FROM_PASSWORD can contain the password of
-the source.
+of types that modules add are skipped with a warning, or with exit code 9 if --strict is given.
+Keys that are too long, or that the target refuses, are named, and the exit code is 9 unless
+--skip-unreadable is given. The variable ARYAVARTH_FROM_PASSWORD can contain the password of the
+source.
 
 With --from, clients can use the server meanwhile: what they change is copied again. Stop them
 before the end, which is awaited for 10 seconds. If they still write then, or if the server does not

@@ -457,9 +457,9 @@ pub struct Import {
     /// From Redis: exit code 9 if some keys cannot be copied
     #[arg(long)]
     pub strict: bool,
-    /// Leave out invalid keys and lines of a file, with a warning for each; without it, the import
-    /// ends at the first one
-    #[arg(long, conflicts_with_all = ["from", "strict"])]
+    /// Leave out keys and lines that are invalid, too long, or refused by the server, with a warning
+    /// for each; without it, they fail the import
+    #[arg(long, conflicts_with = "strict")]
     pub skip_unreadable: bool,
     /// Replace search indexes and libraries of functions that have the same names; without it, those
     /// of the target stay, with a warning if they differ

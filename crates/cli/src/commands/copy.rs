@@ -22,7 +22,7 @@ use serde_json::json;
 
 use super::definitions::Definitions;
 use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
-use super::skipped::{OnSkipped, Skipped};
+use super::skipped::Skipped;
 use super::{Context, Location, address};
 use crate::arguments::Import;
 use crate::exit::Exit;
@@ -45,7 +45,7 @@ const PAGES_BETWEEN: usize = 16;
 
 /// Runs the command. Fails with [`Exit::Unreachable`] if the connection to the source breaks; the
 /// keys copied before remain. Fails with [`Exit::OutcomeUnknown`] if the target lacks writes of the
-/// source. With `--strict`, fails with [`Exit::Input`] if something cannot be copied.
+/// source. See [`Skipped::judge`] for what cannot be copied.
 pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output) -> Result<()> {
     let endpoint = source(url, arguments, context, output.style())?;
     let name = endpoint.address.to_string();
@@ -90,7 +90,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
     };
     let copied = counted(copied, "key");
     output.result(&json, &format!("copied {copied} from {name}{changes}{}", skipped.suffix()))?;
-    skipped.judge(OnSkipped::of(arguments.strict), style)
+    skipped.judge(arguments, style)
 }
 
 fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Result<Endpoint> {

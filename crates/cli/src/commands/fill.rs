@@ -21,7 +21,9 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_values::catalog::{Entry, IfExists};
 use serde_json::json;
 
+use super::unreadable::ADVICE;
 use crate::arguments::Import;
+use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::output::Output;
@@ -51,14 +53,9 @@ impl Acknowledge {
 pub enum OnRefusal {
     /// Fail.
     Stop,
-    /// Store all others, and name the first skipped records.
+    /// Store all others.
     Skip,
-    /// Store all others, and name each skipped record.
-    SkipAndNameAll,
 }
-
-/// Maximum number of skipped records that are named.
-const MAX_NAMED: usize = 10;
 
 /// Writes records to a store in batches.
 pub struct Filler<'a> {
@@ -77,9 +74,7 @@ pub struct Filler<'a> {
     pub stored: u64,
     /// Number of stored records after the first failure, if there is one.
     pub beyond: Option<u64>,
-    /// Number of skipped records.
-    pub refused: u64,
-    /// The reasons for the first skipped records, with their keys.
+    /// The reason for each skipped record, with its key.
     pub reasons: Vec<Failure>,
     /// Number of stored batches.
     pub batches: u64,
@@ -104,7 +99,6 @@ impl<'a> Filler<'a> {
             on_refusal: OnRefusal::Stop,
             stored: 0,
             beyond: None,
-            refused: 0,
             reasons: Vec::new(),
             batches: 0,
         }
@@ -192,15 +186,19 @@ impl<'a> Filler<'a> {
             }
         };
         let stored = outcome.records - refused.len() as u64;
-        let is_skipped = |record: &&Refused| self.on_refusal != OnRefusal::Stop && record.is_unfit;
+        let is_skipped = |record: &&Refused| self.on_refusal == OnRefusal::Skip && record.is_unfit;
         let skipped = refused.iter().take_while(is_skipped).count();
         let failed = refused.drain(skipped..).next();
-        self.skip(refused);
-        if let Some(Refused { before, failure, .. }) = failed {
+        self.reasons.extend(refused.into_iter().map(|record| record.failure));
+        if let Some(Refused { before, failure, is_unfit }) = failed {
             let before = before - skipped as u64;
             self.count(before);
             *self.beyond.get_or_insert(0) += stored - before;
-            return Err(failure);
+            return Err(if is_unfit {
+                failure.hinted_if_bare(Exit::Refused, ADVICE)
+            } else {
+                failure
+            });
         }
         self.count(stored);
         if self.beyond.is_some() {
@@ -214,14 +212,6 @@ impl<'a> Filler<'a> {
     /// continues from there.
     fn count(&mut self, records: u64) {
         *self.beyond.as_mut().unwrap_or(&mut self.stored) += records;
-    }
-
-    fn skip(&mut self, refused: Vec<Refused>) {
-        self.refused += refused.len() as u64;
-        let most =
-            if self.on_refusal == OnRefusal::SkipAndNameAll { usize::MAX } else { MAX_NAMED };
-        let unnamed = most.saturating_sub(self.reasons.len());
-        self.reasons.extend(refused.into_iter().take(unnamed).map(|record| record.failure));
     }
 
     fn report_stored(&mut self) -> Result<()> {

@@ -69,7 +69,7 @@ fn from_file(
     let mut unreadable = UnreadableKeys::new(arguments.skip_unreadable, output.style());
     let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
     if arguments.skip_unreadable {
-        filler.on_refusal = OnRefusal::SkipAndNameAll;
+        filler.on_refusal = OnRefusal::Skip;
     }
     let mut databases = Databases::new(arguments, context);
     let file = (source, format, place.input_name());

@@ -7,10 +7,13 @@ use serde::Serialize;
 
 use super::definitions::{Definitions, title};
 use super::fill::{Filler, Unfit};
+use super::unreadable::ADVICE;
+use crate::arguments::Import;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::formats::Operation;
 use crate::output::{Style, counted};
+use crate::spelling::named;
 
 /// Numbers of keys that were not copied.
 #[derive(Debug, Default, Serialize)]
@@ -32,17 +35,29 @@ pub struct Skipped {
     /// What an RDB file has besides keys and libraries, such as search indexes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_data: Vec<String>,
+    /// A message for each key that is too long, or whose value is.
+    #[serde(skip)]
+    too_long: Vec<String>,
 }
 
 impl Skipped {
     /// Submits a write. Counts it as skipped if the store cannot contain it.
     pub fn store(&mut self, operation: Operation, filler: &mut Filler<'_>) -> Result<()> {
         match Unfit::of(&operation) {
-            Some(Unfit::Key(_)) => self.keys_too_long += 1,
-            Some(Unfit::Value(_)) => self.values_too_long += 1,
+            Some(unfit @ Unfit::Key(_)) => {
+                self.keys_too_long += 1;
+                self.too_long.push(format!("{}: {}", named(operation.key()), unfit.detail()));
+            }
+            Some(Unfit::Value(_)) => self.note_long_value(operation.key()),
             None => filler.add(operation)?,
         }
         if filler.is_full() { filler.submit() } else { Ok(()) }
+    }
+
+    /// Counts a key as skipped because its value is too long.
+    pub fn note_long_value(&mut self, key: &[u8]) {
+        self.values_too_long += 1;
+        self.too_long.push(format!("{}: the value is too long", named(key)));
     }
 
     /// Adds an entry of the catalog to the target. Counts it as skipped if the target refuses it.
@@ -67,7 +82,7 @@ impl Skipped {
         Ok(())
     }
 
-    /// Waits until all submitted keys are stored, and reports those that the target refused. Returns the
+    /// Waits until all submitted keys are stored, and names those that the target cannot hold. Returns the
     /// number of stored keys and the first failure, beginning with that of `read`.
     pub fn finish(
         &mut self,
@@ -78,10 +93,16 @@ impl Skipped {
         let submitted = filler.submit();
         let committed = filler.await_commits();
         let copied = filler.stored + filler.beyond.unwrap_or(0);
-        self.refused = filler.refused;
         let reasons = std::mem::take(&mut filler.reasons);
+        self.refused = reasons.len() as u64;
         let closed = filler.close();
-        report_refused(&reasons, self.refused, style);
+        let refused = reasons.iter().filter_map(|reason| match reason {
+            Failure::Reported { message, .. } => Some(message),
+            Failure::Shown { .. } | Failure::ReaderGone => None,
+        });
+        for message in self.too_long.iter().chain(refused) {
+            warn(style, Exit::Input, &format!("skipped {message}"));
+        }
         (copied, read.and(submitted).and(committed).and(closed))
     }
 
@@ -119,11 +140,12 @@ impl Skipped {
         self.text().map_or_else(String::new, |text| format!("; skipped {text}"))
     }
 
-    /// Fails if keys were skipped and `on_skipped` says so; otherwise prints a warning.
-    pub fn judge(&self, on_skipped: OnSkipped, style: Style) -> Result<()> {
+    /// Fails with [`Exit::Input`] if a key exceeded a limit or was refused, unless there is
+    /// `--skip-unreadable`. Other losses, such as keys of unknown types, fail only with `--strict`,
+    /// and are otherwise a warning.
+    pub fn judge(&self, arguments: &Import, style: Style) -> Result<()> {
         // That the libraries are unknown was a warning before.
-        let are_skipped =
-            self.libraries > 0 || self.libraries_unknown && on_skipped == OnSkipped::Fail;
+        let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;
         let message = match self.unfit() {
             0 if are_skipped => "libraries of functions were not copied".to_owned(),
             0 if !self.other_data.is_empty() => {
@@ -133,39 +155,14 @@ impl Skipped {
             1 => "1 key cannot be stored here and was skipped".to_owned(),
             unfit => format!("{} cannot be stored here and were skipped", counted(unfit, "key")),
         };
-        if on_skipped == OnSkipped::Fail {
+        if arguments.strict {
             return Err(Failure::new(Exit::Input, message));
+        }
+        if (self.refused > 0 || !self.too_long.is_empty()) && !arguments.skip_unreadable {
+            return Err(Failure::new(Exit::Input, message).hinted(Exit::Input, ADVICE));
         }
         warn(style, Exit::Input, &message);
         Ok(())
-    }
-}
-
-/// What to do at the end if keys cannot be stored here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnSkipped {
-    Fail,
-    Warn,
-}
-
-impl OnSkipped {
-    /// What `--strict` asks for.
-    pub fn of(strict: bool) -> OnSkipped {
-        if strict { OnSkipped::Fail } else { OnSkipped::Warn }
-    }
-}
-
-/// Names the keys that the target server refused.
-fn report_refused(reasons: &[Failure], refused: u64, style: Style) {
-    for reason in reasons {
-        if let Failure::Reported { message, .. } = reason {
-            warn(style, Exit::Input, &format!("skipped {message}"));
-        }
-    }
-    let others = refused - reasons.len() as u64;
-    if others > 0 {
-        let message = format!("the server refused {} more", counted(others, "key"));
-        warn(style, Exit::Input, &message);
     }
 }
 

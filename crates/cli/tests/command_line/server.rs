@@ -509,11 +509,14 @@ fn what_cannot_be_copied_is_counted() {
     // The type of values of modules.
     source.put_dumped(b"z", "TSDB-TYPE", b"\x07\x00\x00".to_vec());
     let url = source.url();
-    let output = place.run(&["import", "--from", &url]).success();
+    let refused = place.run(&["import", "--from", &url]).code(9);
+    refused.stderr(contains("skipped key \"xxx").and(contains("--skip-unreadable")));
+    let output = place.run(&["import", "--from", &url, "--skip-unreadable"]).success();
     let skipped = "skipped 1 value of type TSDB-TYPE, 2 values of type vectorset, 1 key too long";
     output.stdout(contains(skipped)).stderr(contains("warning: 4 keys cannot be stored here"));
     let output = place.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
-    assert_eq!(error(&output)["kind"], "input");
+    // The warning that names the long key precedes the error.
+    let output = output.stderr(contains(r#"{"error":{"kind":"input""#));
     let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["types"], json!({ "TSDB-TYPE": 1, "vectorset": 2 }));
     assert_eq!(place.text(&["get", ""]), place.text(&["get", "k"]));
@@ -526,7 +529,7 @@ fn a_copy_skips_and_names_what_the_target_refuses() {
     remote.fake.limit_values(1000);
     source.put(b"long", &[b'x'; 2000], None);
     let url = source.url();
-    let output = remote.run(&["import", "--from", &url, "--batch", "100"]).success();
+    let output = remote.run(&["import", "--from", &url, "--batch", "100"]).code(9);
     output
         .stdout(contains("skipped 1 key refused by the server"))
         .stderr(contains("skipped key \"long\": ").and(contains("the value has 2000 bytes")));

@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::arguments::Import;
 use crate::commands::definitions::{Definitions, title};
 use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
-use crate::commands::skipped::{OnSkipped, Skipped};
+use crate::commands::skipped::Skipped;
 use crate::commands::unreadable::UnreadableKeys;
 use crate::commands::{Context, Location, import};
 use crate::exit::Exit;
@@ -35,8 +35,8 @@ use crate::spelling::named;
 const PROGRESS_STEP: u64 = 1024;
 
 /// Runs the command on the file `name`. Fails with [`Exit::Input`] if the file is corrupt or
-/// truncated, or has an invalid value and there is no `--skip-unreadable`; the keys before that
-/// place are stored. With `--strict`, also fails if a key cannot be stored.
+/// truncated, in which case the keys before that offset are stored. Without `--skip-unreadable`, it
+/// also fails if a value is invalid or a key cannot be stored.
 pub fn run(
     source: Source,
     name: &str,
@@ -51,8 +51,7 @@ pub fn run(
     let first = rdb.read().map_err(fail)?;
     let acknowledge = Acknowledge::of(arguments);
     let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
-    filler.on_refusal =
-        if arguments.skip_unreadable { OnRefusal::SkipAndNameAll } else { OnRefusal::Skip };
+    filler.on_refusal = OnRefusal::Skip;
     let pattern = arguments.pattern.as_ref().map(|text| Pattern::new(text.as_encoded_bytes()));
     let mut loader = Loader {
         filler: &mut filler,
@@ -81,7 +80,7 @@ pub fn run(
         unreadable.add_to_result(&mut json, &mut text);
         output.result(&json, &text)?;
     }
-    skipped.judge(OnSkipped::of(arguments.strict), style)
+    skipped.judge(arguments, style)
 }
 
 fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
@@ -205,7 +204,7 @@ impl Loader<'_, '_> {
             Value::Invalid(Defect::Empty) => return Ok(()),
             Value::Invalid(defect) => Err(defect),
             Value::TooLong => {
-                skipped.values_too_long += 1;
+                skipped.note_long_value(&key);
                 return Ok(());
             }
             Value::Unsupported(name) => {
