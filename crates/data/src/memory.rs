@@ -58,6 +58,15 @@ impl ClientMemory {
         self.demand.swap(0, Ordering::Relaxed) as u64
     }
 
+    /// Asks the budget for `bytes` for one request, whose buffer may already be part of the total.
+    /// Returns whether they exceed the default limit now, but the server may still make room for them.
+    pub(crate) fn request_room(&self, buffer: usize, bytes: usize) -> bool {
+        let total = self.total().max(buffer).saturating_add(bytes);
+        self.note_demand(total);
+        total > self.default_limit.load(Ordering::Relaxed)
+            && total as u64 <= self.usable / DEMAND_PART
+    }
+
     /// Records that clients need `total` bytes.
     pub fn note_demand(&self, total: usize) {
         if total > self.demand.load(Ordering::Relaxed) && total as u64 <= self.usable / DEMAND_PART

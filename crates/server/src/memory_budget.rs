@@ -112,6 +112,11 @@ pub(crate) struct Planner {
 impl Planner {
     /// Divides the memory. The settings `memory-budget` and `index-memory` override their parts.
     pub fn plan(&mut self, measured: &Measurement, config: &Config) -> Budget {
+        // A server that cannot evict gives up only garbage for the sake of large commands. Otherwise
+        // it would have to refuse small writes, too.
+        let can_make_room = config.is_cache() || measured.live_records_fit_easily();
+        let demand = if can_make_room { measured.demand } else { 0 };
+        let measured = &Measurement { demand, ..*measured };
         let caches = match config.memory_budget.0 {
             0 => measured.for_caches(),
             bytes => bytes,
@@ -165,6 +170,13 @@ impl Measurement {
     fn for_large_commands(&self) -> u64 {
         let fits_into_margin = self.demand <= self.usable / LEAST_PART;
         if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
+    }
+
+    /// Whether the live records leave a quarter of the memory for files.
+    fn live_records_fit_easily(&self) -> bool {
+        let of_others = self.files.map_or(0, FileUsage::total).saturating_sub(self.log_in_memory());
+        let needed = self.stats.live_bytes / 3 * 4 + self.stats.keys * CHECKPOINT_ENTRY;
+        of_others + needed + self.demand / 3 <= self.for_files()
     }
 
     /// Returns the bytes of the log that are in files in memory.

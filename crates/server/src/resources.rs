@@ -85,8 +85,7 @@ impl Watch {
             self.demand = (demand, self.measured_at + DEMAND_PERIOD);
         }
         let measured = Measurement {
-            // Only a cache can make room. Any other server would have to refuse small writes, too.
-            demand: if config.is_cache() { self.demand.0 } else { 0 },
+            demand: self.demand.0,
             clients: data.memory().total() as u64,
             stats: data.store_stats(),
             space: data.disk_space().ok(),

@@ -10,6 +10,7 @@ use crate::caller::Sender;
 use crate::error::{CommandError, FILES_FILL_MEMORY, INDEX_FULL, OUT_OF_MEMORY};
 use crate::eviction::limit::Storing;
 use crate::eviction::room::{ENTRIES_OF_ELEMENT, INDEX_ENTRY, Room};
+use crate::handles::copies::COPIES;
 
 impl Data {
     pub fn set_limit(&self, limit: Bytes, policy: EvictionPolicy) {
@@ -62,6 +63,15 @@ impl Data {
     #[inline]
     pub fn slows_writers(&self) -> bool {
         self.store.slows_writers()
+    }
+
+    /// Makes files in memory give way to a write of `bytes`, if it needs their memory. Returns whether
+    /// the write should wait for that, because it would be refused now.
+    #[cold]
+    pub fn request_room_for_write(&self, bytes: usize) -> bool {
+        let copies = COPIES + usize::from(self.write_queues.observed().wants_descriptions());
+        self.config.hot().clients_memory().is_none()
+            && self.memory.request_room(bytes, bytes.saturating_mul(copies))
     }
 
     /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.

@@ -26,7 +26,7 @@ pub(super) const SHORT_REQUEST: usize = 64 << 10;
 /// Memory of an element or an argument besides its bytes.
 pub const OVERHEAD: usize = 64;
 /// Number of copies of a write that count. The others exist for one batch at a time.
-const COPIES: usize = 2;
+pub(crate) const COPIES: usize = 2;
 
 impl<'s> Context<'_, 's> {
     /// Fails if the command has allocated more than is left for clients.

@@ -11,6 +11,7 @@ use aryavarth_data::error::{
     CommandError, CommandResult, IN_TRANSACTION, LOADING, MASTER_DOWN, NO_REPLICAS,
 };
 use aryavarth_data::eviction::limit::Storing;
+use aryavarth_data::handles::copies::LONG_WRITE;
 use aryavarth_lua::Script;
 use aryavarth_resp::{Args, Reply};
 
@@ -23,6 +24,10 @@ use crate::run::Turn;
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(1);
 /// How often it tries again meanwhile.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
+/// Maximum time for which a large write waits for files in memory to shrink.
+const MAX_ROOM_WAIT: Duration = Duration::from_secs(5);
+/// How often such a write checks whether there is room.
+const ROOM_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 impl Turn<'_> {
     /// The order of the checks decides which error a client gets.
@@ -88,6 +93,9 @@ impl Turn<'_> {
         if data.slows_writers() {
             self.wait_for_compaction(session, spec)?;
         }
+        if spec.may_write() && args.bytes() > LONG_WRITE {
+            self.wait_for_room(args.bytes())?;
+        }
         if data.storing() == Storing::Allowed {
             return Ok(());
         }
@@ -141,6 +149,18 @@ impl Turn<'_> {
         let now = clock::monotonic();
         if is_slowed && now < self.read_at + MAX_COMPACTION_WAIT {
             return Err(Wait::Until(now + COMPACTION_RETRY_DELAY).into());
+        }
+        Ok(())
+    }
+
+    /// Postpones a large write until files in memory have shrunk enough for its copies.
+    #[cold]
+    fn wait_for_room(&self, bytes: usize) -> Result<(), Halt> {
+        let data = &self.server.data;
+        let now = clock::monotonic();
+        let may_wait = now < self.read_at + MAX_ROOM_WAIT && !data.exceeds_limit();
+        if may_wait && data.request_room_for_write(bytes) {
+            return Err(Wait::Until(now + ROOM_RETRY_DELAY).into());
         }
         Ok(())
     }

@@ -109,6 +109,16 @@ fn files_make_room_for_large_commands() {
 }
 
 #[test]
+fn a_server_without_eviction_keeps_room_for_its_live_records() {
+    let files = |live| {
+        let mut measured = Measurement { demand: 18 * MB, ..on_tmpfs(100, 11) };
+        measured.stats.live_bytes = live * MB;
+        plan(&measured).files / MB
+    };
+    assert_eq!([40, 80].map(files), [78, 105]);
+}
+
+#[test]
 fn files_count_even_if_they_were_charged_to_an_earlier_container() {
     let measured = Measurement { left: Some(117 * MB), ..on_tmpfs(100, 11) };
     assert_eq!(plan(&measured).files / MB, 110);

@@ -239,6 +239,21 @@ fn files_stay_within_the_container_if_no_directory_can_be_written() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_large_write_waits_until_a_full_cache_has_made_room() {
+    let container = Container::with_megabytes(128);
+    let _disk = SmallDisk::mount(container.directory.path(), 1024);
+    let server = container.start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut client = server.client();
+    for (keys, length) in [(0..120_u32, 1_000_000), (120..140, 5_000_000)] {
+        for key in keys {
+            client.call(&[b"SET", key.to_string().as_bytes(), &vec![b'x'; length]]);
+        }
+    }
+    server.kill();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_save_to_a_tmpfs_fails_before_it_fills_the_container() {
     let container = Container::with_megabytes(128);
     let _disk = SmallDisk::mount(container.directory.path(), 1024);
