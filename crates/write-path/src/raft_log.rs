@@ -123,6 +123,10 @@ fn reserve_space(
         return Err(BatchError::DiskFull);
     }
     let mut bytes = batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD;
+    // While compaction copies records, the room is briefly smaller. An append then waits for it.
+    if bytes <= SMALL_ENTRY && *fullness != Fullness::Exhausted {
+        return Ok(None);
+    }
     let mut reservation = None;
     if bytes > SMALL_ENTRY {
         reservation = Some(Reservation { total: Arc::clone(total), bytes });
