@@ -161,6 +161,9 @@ impl Compactor {
         drop(survivors);
         if self.replicas.in_use() {
             LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas).keep_states();
+            // No segment of the log may be rewritten until the newest states are durable, and nothing
+            // else syncs them while writes are refused or waiting.
+            self.syncer.sync()?;
         }
         // The second pass can drop tombstones that were needed for older segments.
         for _ in 0..2 {
