@@ -107,7 +107,9 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
     let names = names.join(", ");
     // The file from which the store was created has no writes of a Redis that ran in between.
     let is_seed = role == Role::Single && files <= Files::OfRedis && inspection.are_files_origin();
-    if is_seed && config.keep_replaced_data == Switch::No && instances::can_move(folder) {
+    // After a failed save, an entry point may have copied the seed only because the file was missing.
+    let is_reset = is_seed && !outdated_path(config).is_file();
+    if is_reset && config.keep_replaced_data == Switch::No && instances::can_move(folder) {
         return Ok(Fate::Discarded);
     }
     let advice = || further_advice(config, is_seed);
@@ -148,7 +150,8 @@ fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
 /// Returns what a refusal adds after a failed save, and if the files are the seed of the store.
 fn further_advice(config: &Config, is_seed: bool) -> String {
     let mut advice = String::new();
-    if outdated_path(config).is_file() {
+    let outdated = outdated_path(config);
+    if outdated.is_file() {
         advice += ". If the last save failed for lack of space, a file that was copied here since may \
                    be incomplete. ";
         advice += &earlier_store::describe_space(&config.dir);
@@ -156,6 +159,9 @@ fn further_advice(config: &Config, is_seed: bool) -> String {
     if is_seed {
         advice += ". The store was created from a file with the same content: if it is meant to replace \
                    the data at each start, set the variable ARYAVARTH_KEEP_REPLACED_DATA=no";
+        if outdated.is_file() {
+            advice += &format!(", and move {} to another directory", outdated.display());
+        }
     }
     advice
 }

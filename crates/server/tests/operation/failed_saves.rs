@@ -115,7 +115,7 @@ fn a_backup_that_appears_after_a_failed_save_is_loaded_only_if_the_operator_conf
 }
 
 #[test]
-fn the_refusal_of_a_seed_after_a_failed_save_names_a_setting_that_works() {
+fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() {
     let directory = directory(DUMP);
     let path = directory.path();
     let copy_seed = || fs::copy(fixture("dump.rdb"), path.join("dump.rdb")).unwrap();
@@ -131,6 +131,11 @@ fn the_refusal_of_a_seed_after_a_failed_save_names_a_setting_that_works() {
     for part in ["MiB free", "rm -r '", "ARYAVARTH_KEEP_REPLACED_DATA=no"] {
         assert!(refusal.contains(part), "{refusal}");
     }
+    // The setting alone is no confirmation, because the seed may be there only as the file was missing.
+    let setting = [("keep-replaced-data", "no")];
+    let refusal = Service::open_in(path, as_redis(), &setting).err().unwrap().to_string();
+    assert!(refusal.contains("dump.rdb.outdated to another directory"), "{refusal}");
+    fs::remove_file(path.join("dump.rdb.outdated")).unwrap();
     let keys = serve(path, &[&["keep-replaced-data", "no"]], &[]);
     assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
 }
