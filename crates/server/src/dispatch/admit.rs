@@ -93,7 +93,8 @@ impl Turn<'_> {
         if data.slows_writers() {
             self.wait_for_compaction(session, spec)?;
         }
-        if spec.may_write() && args.bytes() > LONG_WRITE {
+        // A replication stream has no memory limit, and its primary would disconnect a replica that lags.
+        if spec.may_write() && args.bytes() > LONG_WRITE && !session.sender().is_trusted() {
             self.wait_for_room(args.bytes())?;
         }
         if data.storing() == Storing::Allowed {
