@@ -272,7 +272,9 @@ fn drain_collections(client: &mut Client) {
 }
 
 fn fill_stream(client: &mut Client) {
-    client.run("XGROUP CREATE key group 0 MKSTREAM");
+    // The data of an earlier step may not have been compacted yet.
+    let create = ["XGROUP CREATE key group 0 MKSTREAM".to_owned()];
+    eventually("the stream is created", || client.stores(&create));
     let value = "x".repeat(200);
     client.fill(|number| format!("XADD key {number} field {value}"));
     assert!(client.number("XLEN key") > 1000);
