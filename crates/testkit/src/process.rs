@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
@@ -88,6 +89,25 @@ impl Process {
 
     pub fn id(&self) -> u32 {
         self.0.lock().child.id()
+    }
+
+    /// Waits until the server has written the lines that it has logged so far, but at most two seconds.
+    ///
+    /// A server logs through a queue, so a reply can arrive before the line about its command. Adding a
+    /// line wakes the thread that writes the log, and that thread sleeps again only when the queue is
+    /// empty. This function returns at once on systems without `/proc`.
+    pub(crate) fn await_queued_log_lines(&self) {
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.id())) else { return };
+        for thread in threads.flatten() {
+            let is_writing = || {
+                let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+                stat.contains("(aryavarth-log) R") || stat.contains("(aryavarth-log) D")
+            };
+            let begun = Instant::now();
+            while is_writing() && begun.elapsed() < Duration::from_secs(2) {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
     }
 
     /// From now on, the process may end by itself, but not by a panic or a crash.

@@ -131,6 +131,9 @@ impl TestServer {
     }
 
     pub fn log(&self) -> Log {
+        if let Some(process) = &self.process {
+            process.await_queued_log_lines();
+        }
         Log(self.path().join("log"))
     }
 

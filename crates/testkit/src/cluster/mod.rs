@@ -287,6 +287,9 @@ impl TestCluster {
 
     /// What a node has logged.
     pub fn log(&self, node: usize) -> String {
+        if let Some(process) = &self.sites[node].process {
+            process.await_queued_log_lines();
+        }
         self.log_file(node).text()
     }
 
