@@ -124,12 +124,13 @@ fn encodings_are_those_of_redis() {
 fn exchanged_sets_have_each_member_once() {
     let restored = |members: &[(&str, f64)]| {
         let entries = members.iter().map(|(member, score)| (member.as_bytes().to_vec(), *score));
-        SortedSet::from_object(Object::SortedSet(entries.collect())).map(SortedSet::into_object)
+        let packed = crate::types::pack(Object::SortedSet(entries.collect()));
+        packed.map(|(_, bytes)| SortedSet::decode(&bytes).unwrap().into_object())
     };
     let sorted = vec![(b"b".to_vec(), 1.0), (b"a".to_vec(), 2.0)];
-    assert_eq!(restored(&[("a", 2.0), ("b", 1.0)]), Some(Object::SortedSet(sorted)));
-    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), None);
-    assert_eq!(restored(&[("a", f64::NAN)]), None);
+    assert_eq!(restored(&[("a", 2.0), ("b", 1.0)]), Ok(Object::SortedSet(sorted)));
+    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), Err(Defect::RepeatedName));
+    assert_eq!(restored(&[("a", f64::NAN)]), Err(Defect::NotANumber));
 }
 
 #[derive(Clone, Debug)]
