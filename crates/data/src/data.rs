@@ -302,11 +302,12 @@ impl Data {
         outcomes.failure(batch.number).map_or(Ok(()), Err)
     }
 
-    /// As [`await_commit`](Data::await_commit), for one of many batches: also waits for backpressure, and
-    /// for compaction on a full disk.
+    /// Waits until `batch` has committed and its queue can accept the next one. Work that proposes many
+    /// batches calls this between them, so that it obeys backpressure and lets compaction catch up on a
+    /// full disk.
     ///
     /// # Errors
-    /// Why the batch failed.
+    /// Returns the error of the batch if it did not commit.
     pub fn await_turn_after(&self, batch: BatchId) -> Result<(), BatchError> {
         self.await_commit(batch)?;
         let queue = self.write_queues.of(batch.queue_id);

@@ -67,7 +67,8 @@ impl Parts {
     }
 }
 
-/// Updates the peak of `used_memory` without `maxmemory`. Called several times a second.
+/// Samples the memory in use, to track the peak that `INFO` reports when `maxmemory` is not set. The
+/// server calls this several times a second.
 ///
 /// The buffers of clients can grow and shrink between two samples, so their highest total since the
 /// previous sample is used.

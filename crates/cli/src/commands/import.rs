@@ -191,7 +191,8 @@ fn lines(
         bytes += line.len() as u64;
         let item = match read(&line, format, number) {
             Ok(item) => item,
-            // The rest of a line that is too long would be mistaken for the next line.
+            // A line that exceeds the maximum length cannot be skipped, because its unread part
+            // would be parsed as the next line.
             Err(detail) if unreadable.may_skip() && line.len() < MAX_LINE_LENGTH => {
                 unreadable.skip(&format!("{name}:{number}: {detail}"))?;
                 None

@@ -228,8 +228,8 @@ pub(crate) fn write_file(
     NewFile::of(config, dump, &proceed)?.write(path, &proceed)
 }
 
-/// The content of an RDB file that is not written yet. Each method calls `proceed` often, and stops
-/// when it fails.
+/// A snapshot of the data that is about to be written as an RDB file. Its methods call the `proceed`
+/// callback regularly, which cancels the work by returning an error.
 struct NewFile {
     dump: Dump,
     format: Format,

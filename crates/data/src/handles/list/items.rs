@@ -117,7 +117,8 @@ pub(super) fn prefers_remainder(
     Ok(remainder::is_smaller(kept, items.len(), bytes / items.len()))
 }
 
-/// Changes a large list and writes all of it, instead of the single changes.
+/// Loads a large list into memory, applies `change`, and stores the result as a new value that
+/// replaces the whole list.
 pub(super) fn rewrite(
     cx: &mut Context<'_, '_>,
     key: &[u8],
